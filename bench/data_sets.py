@@ -41,7 +41,7 @@ class DataSet(NamedTuple):
     items: int = 1
     """Items that a request adds."""
     is_typical: bool = True
-    """Whether it counts for the mean. A collection just too large for a listpack is a worst case instead."""
+    """Whether it counts for the mean. A compressed collection does not, because its contents decide."""
 
 
 def _pairs(count: int, pair: Callable[[int], tuple[object, object]]) -> list[object]:
@@ -69,16 +69,14 @@ DATA_SETS: Final = {
     "set of 300 integers": DataSet(
         2_000, lambda i: ("SADD", f"tags:{i}", *_ids(i, 300)), 5, is_typical=False
     ),
-    "list of 500 integers": DataSet(
-        2_000, lambda i: ("RPUSH", f"q:{i}", *_ids(i, 500)), 15, is_typical=False
-    ),
+    "list of 500 integers": DataSet(2_000, lambda i: ("RPUSH", f"q:{i}", *_ids(i, 500)), 4, is_typical=False),
     "hash of 200 fields": DataSet(
         2_000, lambda i: ("HSET", f"h:{i}", *_pairs(200, lambda f: (f"f{f}", i + f))), 4, is_typical=False
     ),
     "sorted set of 100": DataSet(
         4_000,
         lambda i: ("ZADD", f"z:{i}", *_pairs(100, lambda f: (i + f, f"m{i}-{f}"))),
-        11,
+        4,
         is_typical=False,
     ),
     "member of a large sorted set": DataSet(
@@ -94,7 +92,7 @@ DATA_SETS: Final = {
 """The data sets by name. Each limit is at least a tenth above the ratio that version 0.6 has published.
 
 A server's resident memory varies by a few MB between runs, so a limit without that margin would fail by
-chance. The limits of the set of 300 and the hash of 200 are lower, because version 0.7 packs these.
+chance. The limits of the collections of 100 to 500 elements are lower, because these are compressed.
 """
 
 

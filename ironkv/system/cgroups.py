@@ -67,6 +67,14 @@ def machine_bytes() -> int:
     return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
+def replay_cache_bytes() -> int:
+    """Return the bytes that an offline tool may spend on keeping collections unpacked while it replays a log.
+
+    That is an eighth of the memory that is left if the data takes as much as a node allows by default.
+    """
+    return int((process_limit() or machine_bytes()) * (1 - DATA_SHARE)) // 8
+
+
 def safe_maxmemory(memory: int) -> int:
     """Return the highest safe `maxmemory` in bytes for a node that has `memory` bytes in total.
 

@@ -20,7 +20,7 @@ LOADS = {
     "strings": lambda n: ["SET", f"string:{n}", TEXT + "v" * (n % 400)],
     "strings, overwritten": lambda n: ["SET", f"string:{n}", TEXT + "v" * (7 * n % 800)],
     "a hash": lambda n: ["HSET", "hash", f"{n}", f"{TEXT}{n}"],
-    "small hashes": lambda n: ["HSET", f"hash:{n // 8}", f"{n}", f"{TEXT}{n}"],
+    "small hashes": lambda n: ["HSET", f"hash:{n // 4}", f"{n}", f"{TEXT}{n}"],
     "a list": lambda n: ["RPUSH", "list", f"{TEXT}{n}"],
     "a set": lambda n: ["SADD", "set", f"{TEXT}{n}"],
     "a sorted set": lambda n: ["ZADD", "zset", f"{n / 2}", f"{TEXT}{n}"],

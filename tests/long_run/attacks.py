@@ -144,9 +144,9 @@ def set_that_grows_for_ever(client: Attacker) -> None:
 
 
 def _one_more_field(client: Attacker) -> list[Request]:
-    """Make 35,000 packed hashes of 1 kB. Return the writes after which each of them takes 17 kB."""
-    names = keys(35_000)
-    client.prepare(["HSET", KEY, *flat((f"{number:02x}", "vv") for number in range(128))])
+    """Make 4,500 packed hashes of 9 kB. Return the writes after which each of them takes 130 kB."""
+    names = keys(4_500)
+    client.prepare(["HSET", KEY, *flat((f"{number:03x}", "vv") for number in range(1_024))])
     client.prepare(*(["COPY", KEY, name] for name in names))
     return [["HSET", name, "new", "vv"] for name in names]
 

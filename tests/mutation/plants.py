@@ -58,6 +58,8 @@ CLAIMING: Final = ("tests/features/blocking/test_claiming.py",)
 GARBAGE: Final = ("tests/state/keyspace/test_garbage.py",)
 PRESSURE: Final = ("tests/features/memory/test_pressure.py",)
 COUNTED_SIZE: Final = ("tests/features/memory/test_counted_size.py",)
+FREEZING: Final = ("tests/state/types/test_freezing.py",)
+THAW_BUDGET: Final = ("tests/features/memory/test_thaw_budget.py",)
 SIZE_COUNT: Final = ("tests/state/keyspace/test_size_count.py",)
 DEFAULT_LIMIT: Final = ("tests/features/memory/test_default_limit.py",)
 UNDO_POINT: Final = ("tests/replication/test_undo_point.py",)
@@ -115,9 +117,58 @@ PLANTS: Final = (
     Plant(
         "size: an unpacked value counts in full",
         "state/keyspace/size_count.py",
-        "(index, key) in waiting and",
-        "False and",
+        "is_small and (was_thawed or (index, key) in waiting)",
+        "False",
         COUNTED_SIZE,
+    ),
+    Plant(
+        "size: a thawed value counts in full",
+        "state/keyspace/size_count.py",
+        "frozen_bytes(value) or value.size_bytes()",
+        "value.size_bytes()",
+        FREEZING,
+    ),
+    Plant(
+        "a write freezes a value that it is changing",
+        "state/keyspace/database.py",
+        "if not self.keyspace.applying:  # one read may thaw",
+        "if True:  # one read may thaw",
+        FREEZING,
+    ),
+    Plant(
+        "thawed values exceed their budget within an entry",
+        "state/keyspace/database.py",
+        "if self.keyspace.thawed_bytes() > self.keyspace.thawed_max:",
+        "if False:",
+        FREEZING,
+    ),
+    Plant(
+        "a draft changes the thawed value that it hands over",
+        "state/keyspace/draft.py",
+        "self.thaw(slot, key, value).fork()",
+        "self.thaw(slot, key, value)",
+        FREEZING,
+    ),
+    Plant(
+        "a draft hands over a thawed value that was replaced",
+        "state/keyspace/draft.py",
+        "if below.values[slot].get(key) is frozen:",
+        "if True:",
+        FREEZING,
+    ),
+    Plant(
+        "a pipeline is not charged for thawing",
+        "server/admission.py",
+        "work += work_to_thaw(value)",
+        "work += 0",
+        THAW_BUDGET,
+    ),
+    Plant(
+        "thawed values do not give way in a replay",
+        "features/memory/pressure.py",
+        "self._thaw_budget.follow()",
+        "pass",
+        THAW_BUDGET,
     ),
     Plant(
         "size: a removed deadline still counts",
@@ -2624,13 +2675,6 @@ PLANTS: Final = (
         ("tests/features/transactions/test_transactions.py",),
     ),
     Plant(
-        "a flat table is searched for a name that contains a separator",
-        "state/types/flat.py",
-        " or _NAME_BYTE in name or _VALUE_BYTE in name",
-        "",
-        ("tests/state/types/test_flat.py",),
-    ),
-    Plant(
         "a no-op write is answered without a lease",
         "server/writes.py",
         "return self._group.has_lease()",
@@ -3271,9 +3315,9 @@ PLANTS: Final = (
         MANY_WRITES,
     ),
     Plant(
-        "values that a draft has unpacked need no memory",
+        "values that outgrow their packed form on a draft need no memory",
         "state/commands/costs/write_meter.py",
-        "self._add_data(WORD_BYTES * elements)",
+        "self._add_data(WORD_BYTES * len(before))",
         "pass",
         MANY_WRITES,
     ),

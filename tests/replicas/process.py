@@ -22,6 +22,7 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.observers import Cause
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.types import packing
 
 
 class Replica:
@@ -46,7 +47,10 @@ class Replica:
         return [encode(reply, 2) for reply in replies]
 
     def pack(self) -> None:
-        self.machine.keyspace.pack_oldest()
+        keyspace = self.machine.keyspace
+        keyspace.pack_oldest()
+        if hasattr(keyspace, "freeze_down_to"):  # this file also runs with the package of an earlier version
+            keyspace.freeze_down_to(0)
 
     def package(self) -> str:
         return ironkv.__file__
@@ -123,6 +127,7 @@ class ReplicaProcess:
 
 
 def main() -> None:
+    vars(packing)["SMALL_ITEMS"] = 4  # so that the short collections of the tests are frozen, too
     replica = Replica()
     output = sys.stdout.buffer
     pipe = sys.stdin.buffer.raw  # type: ignore[attr-defined]  # unbuffered: returns what there is

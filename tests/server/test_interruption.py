@@ -241,7 +241,7 @@ def test_an_interrupted_read_changes_no_digest_snapshot_or_later_reply(
 ) -> None:
     # The smaller values are packed at once. The larger ones have blocks, and indexes that a read builds.
     for name, value in {
-        "keyspace.keyspace.UNPACKED_MAX": 0, "types.packing.ELEMENTS_MAX": 10, "types.packing.SCORED_MAX": 10,
+        "keyspace.keyspace.UNPACKED_MAX": 0, "types.packing.ELEMENTS_MAX": 10, "types.packing.SMALL_ITEMS": 4,
         "types.lists.BLOCK": 4, "types.zsets.BLOCK": 4,
     }.items():  # fmt: skip
         monkeypatch.setattr(f"ironkv.state.{name}", value)

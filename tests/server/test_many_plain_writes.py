@@ -13,8 +13,7 @@ from ironkv.server import admission
 from ironkv.state.commands.costs.model import UNPACKED_BYTES
 from ironkv.state.commands.costs.write_meter import WriteMeter
 from ironkv.state.commands.scripting import redis_call
-from ironkv.state.keyspace import keyspace as keyspace_module
-from ironkv.state.types.packing import FLAT_ELEMENTS_MAX
+from ironkv.state.types.packing import ELEMENTS_MAX
 from tests.node.virtual import Maker, VirtualNode
 from tests.server.slow_writes import make_costly
 
@@ -82,18 +81,16 @@ ROOM = 30 * UNPACKED_BYTES
 
 
 def change_full_hashes(node: VirtualNode, monkeypatch: pytest.MonkeyPatch, way: str, write: str) -> int:
-    """Send `write` for each of some packed hashes with 512 fields, and return how many it has changed."""
-    monkeypatch.setattr(keyspace_module, "UNPACKED_FLAT_MAX", 4)
+    """Send `write` for each of some frozen hashes with 1,024 fields, and return how many it has changed."""
     client = node.client()
     client.ask("CONFIG SET limits.max_write_work_ms 0")
-    fields = " ".join(f"f{number} 0" for number in range(FLAT_ELEMENTS_MAX))
+    fields = " ".join(f"f{number} 0" for number in range(ELEMENTS_MAX))
     client.ask(*(f"HSET {number} {fields}" for number in range(HASHES)))
-    while node.keyspace.unpacked:
-        node.keyspace.pack_oldest()
+    client.ask("MEMORY PURGE")
 
     def available_bytes(unused: int) -> int:
         hashes = [value for values in node.keyspace.database(0).values for value in values.values()]
-        return ROOM - UNPACKED_BYTES * sum(len(each) > FLAT_ELEMENTS_MAX for each in hashes)
+        return ROOM - UNPACKED_BYTES * sum(len(each) > ELEMENTS_MAX for each in hashes)
 
     monkeypatch.setattr(machine_memory, "available_bytes", available_bytes)
     node.server.admission.forget()

@@ -39,6 +39,7 @@ from ironkv.storage.journal import WAL_FILE, Journal
 from ironkv.storage.origins import Ancestry, read_origins, shown_id
 from ironkv.storage.snapshots.journal_check import find_mismatch
 from ironkv.storage.snapshots.store import Damaged, Manifest, SnapshotStore
+from ironkv.system.cgroups import replay_cache_bytes
 
 
 class CannotApply(FatalError):
@@ -316,6 +317,7 @@ class OfflineNode(DataSource):
     def _machine_at(self, begin: Manifest | None) -> StateMachine:
         """Return a state machine without keys, positioned at the snapshot `begin`, or before entry 1."""
         machine = StateMachine()
+        machine.keyspace.thawed_max = replay_cache_bytes()
         machine.membership = 0, self.first
         if begin is not None:
             machine.applied = begin.index

@@ -224,6 +224,7 @@ class Command(Traits):
         "takes_memory",
         "timed",
         "unchecked_size",
+        "unpacks",
         "usage",
         "wire_name",
         "word_ns",
@@ -357,7 +358,9 @@ class Command(Traits):
         name of a megabyte. Writes without keys, such as SHARDS MOVE, are exempt, because operators need them
         on a full node. They change only state outside the keys, which stays small (`tables.size_limits`).
         """
-        self.enlarges = self.takes_memory and not _PACKED_CATEGORIES.isdisjoint(self.acl_categories)
+        self.unpacks = names_keys and not _PACKED_CATEGORIES.isdisjoint(self.acl_categories)
+        """Whether it works on the elements of collections, and so may have to unpack or thaw them."""
+        self.enlarges = self.takes_memory and self.unpacks
         """WRITE: whether it may make a collection too large to be packed (`costs.model.UNPACKED_BYTES`)."""
         self.key_bytes = next(
             (each.key_bytes for each in VALUE_TYPES.values() if each.category in self.acl_categories),

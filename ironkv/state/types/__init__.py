@@ -6,7 +6,7 @@ Reading order
     definitions       one class per type that says how to copy, export, import and display its values
     hashes, lists, sets, zsets, streams   the data structures
     field_expiry      hashes whose fields have TTLs
-    packing           stores a small collection as one bytes object while it is not in use
+    packing           stores a collection of up to 1,024 elements as one bytes object while it is idle
     overlay           copy-on-write dicts and lists, so that a script can work on a cheap copy of a value
     sparse_tables     shrinks a dict after most of its items were deleted
     bits, hyperloglog, geohash   the algorithms of bitmaps, HyperLogLogs and GEO commands

@@ -38,7 +38,7 @@ WRITES: dict[str, Callable[[str, int], list[str]]] = {
     "strings": lambda key, turn: [f"SET {key} {str(turn) * 300}"],
     "SET and EXPIRE": lambda key, turn: [f"SET {key} {turn}"],
     "packed hashes": lambda key, turn: [f"HSET {key} {fields(100, str(turn))}"],
-    "flat hashes": lambda key, turn: [f"HSET {key} {fields(200, str(turn))}"],
+    "thawed hashes": lambda key, turn: [f"HSET {key} {fields(200, str(turn))}"],
     "replaced hashes": lambda key, turn: [f"DEL {key}", f"HSET {key} {fields(20, str(turn))}"],
     "field TTLs": lambda key, turn: [f"HSET {key} a {turn} b {turn}", f"HEXPIRE {key} 1000 FIELDS 2 a b"],
     "intsets": lambda key, turn: [f"SADD {key} {members(100, '1000000')}"],
@@ -119,7 +119,7 @@ def test_used_memory_is_the_sum_of_the_keys(leader: VirtualNode) -> None:
 def test_a_capped_collection_is_packed_again_after_it_was_too_long(leader: VirtualNode) -> None:
     client = leader.client()
     sizes = []
-    for write in (f"ZADD top {scored(64, 1)}", "ZADD top 2 member64", "ZREM top member64"):
+    for write in (f"ZADD top {scored(1_024, 1)}", "ZADD top 2 member1024", "ZREM top member1024"):
         client.ask(write)
         leader.cluster.advance(1_500)
         sizes.append(info(client, "used_memory"))

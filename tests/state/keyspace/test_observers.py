@@ -18,7 +18,7 @@ from tests.state.keyspace.observing import observe
 
 def test_the_keyspace_has_few_attributes() -> None:
     """New state belongs in a table, and what a node derives from the state in an observer."""
-    assert len([each for each in vars(Keyspace).values() if isdatadescriptor(each)]) <= 25
+    assert len([each for each in vars(Keyspace).values() if isdatadescriptor(each)]) <= 26
 
 
 def test_changes_without_a_notification_in_redis_are_reported() -> None:

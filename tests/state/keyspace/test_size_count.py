@@ -72,19 +72,19 @@ def test_the_count_follows_the_allocated_memory_up_and_down(shape: str) -> None:
 @pytest.mark.parametrize(
     "command",
     [
-        lambda n: f"SADD {{t}}:{n // 160} member{n}",
-        lambda n: f"ZADD {{t}}:{n // 160} {n} member{n}",
+        lambda n: f"SADD {{t}}:{n // 1_100} member{n}",
+        lambda n: f"ZADD {{t}}:{n // 1_100} {n} member{n}",
         lambda n: f"XGROUP CREATECONSUMER s g consumer{n}",
     ],
-    ids=["sets of 160", "sorted sets of 160", "idle consumers"],
+    ids=["sets of 1,100", "sorted sets of 1,100", "idle consumers"],
 )
 def test_the_count_is_not_far_above_the_allocated_memory(command: Callable[[int], str]) -> None:
     local = Local(NOW_MS)
     local.do("XGROUP CREATE s g 0 MKSTREAM")
-    empty = run(local, command, [*range(160)])
+    empty = run(local, command, [*range(1_100)])
     tracemalloc.start()
     try:
-        counted = run(local, command, [*range(160, 800)]) - empty
+        counted = run(local, command, [*range(1_100, 2_200)]) - empty
         gc.collect()
         assert 0.72 < tracemalloc.get_traced_memory()[0] / counted < 1.2
     finally:
@@ -96,7 +96,7 @@ def test_the_count_is_not_far_above_the_allocated_memory(command: Callable[[int]
 def test_a_collection_that_is_worked_off_frees_its_tables_and_keeps_its_order(
     structure: Any, rest: list[Any], is_packed_first: bool
 ) -> None:
-    """The collection has a compact encoding. If a hash or set is packed first, its table is flat."""
+    """The collection has a compact encoding."""
     items = [item for number in range(400, 0, -1) for item in (b"m%d" % number, *rest)]
     value = structure.from_pieces(b"listpack", items)
     if is_packed_first and isinstance(stored := packed(value), PackedValue):

@@ -1,4 +1,4 @@
-"""Packing: the form of a small collection shows in its memory, and in nothing else."""
+"""Packing: the form of a collection shows in its memory, and in nothing else."""
 
 from __future__ import annotations
 
@@ -108,20 +108,21 @@ def test_images_are_those_of_version_0_2() -> None:
 @pytest.mark.parametrize(
     ("command", "each", "maximum"),
     [
-        ("HSET", "f{} v", packing.FLAT_ELEMENTS_MAX),
-        ("HSET", "{:031} " + "v" * 30, packing.BYTES_MAX // 63),
-        ("SADD", "{}", packing.FLAT_ELEMENTS_MAX),
+        ("HSET", "f{} v", packing.ELEMENTS_MAX),
+        ("HSET", "{:031} " + "v" * 300, packing.BYTES_MAX // 331),
+        ("SADD", "{}", packing.ELEMENTS_MAX),
         ("SADD", "m{}", packing.ELEMENTS_MAX),
         ("RPUSH", "{}", packing.ELEMENTS_MAX),
-        ("ZADD", "1 m{}", packing.SCORED_MAX),
+        ("ZADD", "1 m{}", packing.ELEMENTS_MAX),
         ("RPUSH", "x" * (packing.BYTES_MAX // 4), 4),
     ],
     ids=lambda each: str(each)[:8],
 )
-def test_only_small_values_are_packed(command: str, each: str, maximum: int) -> None:
+def test_large_values_are_not_packed(command: str, each: str, maximum: int) -> None:
     for count in (maximum, maximum + 1):
         keyspace = applied(f"{command} k " + " ".join(map(each.format, range(count)))).keyspace
         keyspace.pack_oldest()
+        keyspace.freeze_down_to(0)
         for value in (stored(keyspace), stored(slot_codec.reread(keyspace))):
             assert (type(value) is PackedValue, len(value)) == (count == maximum, count)
 
@@ -137,6 +138,8 @@ class Fixed(Local):
     def pack(self) -> None:
         while self._packs and self.keyspace.unpacked:
             self.keyspace.pack_oldest()
+        if self._packs:
+            self.keyspace.freeze_down_to(0)
 
 
 def _sequences(group: Any) -> st.SearchStrategy[list[Args]]:
@@ -149,17 +152,22 @@ def _sequences(group: Any) -> st.SearchStrategy[list[Args]]:
     sequence=st.sampled_from([*GROUPS.values(), hash_fields.COMMANDS]).flatmap(_sequences),
     elements=st.sampled_from([1, 2, 3, 128]),
     size=st.sampled_from([4, 8192]),
+    small=st.sampled_from([0, 2, 128]),
 )
-def test_no_reply_and_no_image_shows_the_form(sequence: list[Args], elements: int, size: int) -> None:
+def test_no_reply_and_no_image_shows_the_form(
+    sequence: list[Args], elements: int, size: int, small: int
+) -> None:
     always = Fixed(packs=True)
     never = Fixed(packs=False)
     with pytest.MonkeyPatch.context() as patch:
-        for name, value in (("ELEMENTS_MAX", elements), ("SCORED_MAX", elements), ("BYTES_MAX", size)):
+        for name, value in (("ELEMENTS_MAX", elements), ("SMALL_ITEMS", small), ("BYTES_MAX", size)):
             patch.setattr(packing, name, value)
         for place, each in enumerate(sequence):
             args = written_out(each, place)
             assert always.ask([*args]) == never.ask([*args]), args
         assert state(always.keyspace) == state(never.keyspace)
+        for local in (always, never):
+            local.keyspace.close()  # so that the recount has the same thresholds
 
 
 def test_a_read_does_not_share_its_copy_with_a_write() -> None:
@@ -250,7 +258,13 @@ def test_long_names_of_deleted_keys_are_not_kept() -> None:
 def test_both_forms_fill_the_parts_of_an_image_alike(count: int, length: int) -> None:
     """The weights decide where a slot's parts end, and so they are part of its digest."""
     strings = [b"%d" % number + b"x" * length for number in range(count)]
-    for command in ([b"RPUSH", b"k", *strings], [b"SADD", b"k", *strings], [b"HSET", b"k", *strings * 2]):
+    scored = [word for each in strings for word in (b"1.5", each)]
+    for command in (
+        [b"RPUSH", b"k", *strings],
+        [b"SADD", b"k", *strings],
+        [b"HSET", b"k", *strings * 2],
+        [b"ZADD", b"k", *scored],
+    ):
         machine = StateMachine()
         machine.run(1, NOW_MS, [command])
         structure = machine.keyspace.database(0).find(b"k")

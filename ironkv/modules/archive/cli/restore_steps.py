@@ -40,6 +40,7 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.origins import Ancestry, shown_id
 from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore
+from ironkv.system.cgroups import replay_cache_bytes
 
 OpenBackup: TypeAlias = Callable[[], AbstractContextManager[Reader]]
 MakeState: TypeAlias = Callable[[Report], tuple[StateMachine, int]]
@@ -222,6 +223,7 @@ def replay(
         term = section.start.last_term
     else:
         machine = StateMachine()
+        machine.keyspace.thawed_max = replay_cache_bytes()
         with section.start() as reader:
             backup_file.load(reader, machine.keyspace, report)
         machine.applied = reader.header.manifest.index

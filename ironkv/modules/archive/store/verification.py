@@ -20,6 +20,7 @@ from ironkv.modules.archive.store.objects import Archive
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import TooOld
+from ironkv.system.cgroups import replay_cache_bytes
 
 
 @dataclass(slots=True)
@@ -56,6 +57,7 @@ def verify(archive: Archive, catalog: Catalog, report: Report, *, latest: bool =
             legs.append((snapshot, following, (following.point if following else one.end).entry))
     for snapshot, following, last in legs[-2 if latest else 0 : -1]:
         machine = StateMachine()
+        machine.keyspace.thawed_max = replay_cache_bytes()
         # An archive that spans several upgrades may begin with entries that only an older version can replay.
         with closing(machine.keyspace), verdict.noting(), suppress(TooOld):
             verdict.compared += _replay(machine, archive, catalog, snapshot, following, last, report)

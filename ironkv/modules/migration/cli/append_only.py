@@ -26,6 +26,7 @@ from ironkv.state.rdb import append_only, file
 from ironkv.state.rdb.formats.corrupt import Corrupt, Truncated
 from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.tables import feature_level
+from ironkv.system.cgroups import replay_cache_bytes
 
 _HEAD_BYTES: Final = 4096
 _PREAMBLES: Final = (b"aof-base\xc0\x01", b"aof-preamble\xc0\x01")
@@ -62,6 +63,7 @@ class AppendOnlyReading(file.RdbExtras):
         """Bytes of an incomplete command or transaction at the end, which is ignored, as in Redis."""
         self._on_unsupported = on_unsupported
         self._machine = StateMachine()
+        self._machine.keyspace.thawed_max = replay_cache_bytes()
         self._machine.keyspace.feature_level = feature_level.LEVEL
         self._now_ms = time.time_ns() // 1_000_000
         """Time of all commands. That of the state stays 0, which is before every deadline."""

@@ -40,13 +40,12 @@ from ironkv.modules.migration.state.migration import Migration, Phase
 from ironkv.modules.search.state.indexes import create_command
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.keyspace import DATABASES
-from ironkv.state.keyspace.size_count import KEY_BYTES, value_bytes
+from ironkv.state.keyspace.size_count import KEY_BYTES, idle_bytes
 from ironkv.state.rdb import file, payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.numbers import VERSION_MAX
 from ironkv.state.rdb.formats.reader import CHUNK
 from ironkv.state.rdb.saved_indexes import SavedIndexes
-from ironkv.state.types.packing import packed
 from ironkv.system import clock
 
 log = logging.getLogger(__name__)
@@ -536,7 +535,7 @@ class SourceLink:
                 memory += len(data)
             else:  # the enclosing list tells a DUMP payload from a string
                 records += key, deadline_ms or 0, [data]
-                memory += value_bytes(packed(value))
+                memory += idle_bytes(value)
             count += 1
             size += len(key) + len(data)
             memory += KEY_BYTES + len(key)

@@ -46,11 +46,10 @@ from ironkv.state.commands.table import (
     prefixes_of,
 )
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.keyspace.size_count import value_bytes
+from ironkv.state.keyspace.size_count import idle_bytes
 from ironkv.state.tables import users
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.size_limits import INDEXES_BYTES, check_total
-from ironkv.state.types.packing import packed
 
 SAMPLED_KEYS: Final = 256
 """Keys from which the memory of a new index is estimated."""
@@ -245,7 +244,7 @@ def _cost_of_contents(db: Database, definition: IndexDefinition, fields: Sequenc
         key = next(islice(slots[number], (position - ends[number]) % SAMPLED_KEYS, None))
         value = document_at(indexed, definition.on, key, as_logged=True) if definition.covers(key) else None
         if value is not None:
-            stored = value_bytes(packed(slots[number][key]))
+            stored = idle_bytes(slots[number][key])
             contents = min(vector_bytes, 4 * stored) + has_text * stored
             sizes.append(DOCUMENT_BYTES + FIELD_BYTES * len(fields) + contents)
     # If one huge document stood for thousands, keys would be evicted for an index that fits easily.

@@ -63,7 +63,7 @@ def _asks_groups(args: Args) -> bool:
     return False
 
 
-# Every node builds the reply to a pop, and holds it until the end of the entry. The 128 elements of a packed
+# Every node builds the reply to a pop, and holds it until the end of the entry. The 128 elements of a small
 # list then take 9 kB instead of 2 kB. So only a count below 10 is plain.
 dry_run_when("LPOP", "RPOP", "SPOP", "ZPOPMIN", "ZPOPMAX", minimum=3)(lambda args: len(args[2]) > 1)
 

@@ -138,7 +138,7 @@ class ValueType(ABC):
     items_each: int = 1
     """Items of one element in the value's pieces. A piece is never divided within an element."""
     packed_encodings: tuple[bytes, ...] = ()
-    """Encodings in which small values are packed while unused (`packing`). All items must be bytes."""
+    """Encodings in which values are packed while unused (`packing`). All items must be bytes."""
 
     # -- costs
 

@@ -1,0 +1,76 @@
+"""Decides how much memory the thawed collections of a node may take (decision 21).
+
+A collection of some hundred elements is small while it is *frozen*, which means compressed. A command thaws
+the collection, which takes up to a millisecond and about ten times the memory (`state.types.packing`). So a
+node keeps collections thawed for as long as it can afford to: their budget is an eighth of the spare memory.
+For example, with 800 MB to spare, the collections that were thawed first are frozen again once all thawed
+collections take 100 MB. As the data grows, or a snapshot holds old values, the spare memory shrinks, and the
+budget with it. The other seven eighths are for snapshots and growing hash tables (decision 69).
+
+The keyspace enforces the budget between any two commands. This file only sets it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from ironkv.features.memory import machine_memory
+from ironkv.state.commands.admin.process_memory import process_memory
+from ironkv.state.types.packing import THAWED_MIN
+
+if TYPE_CHECKING:
+    from ironkv.replication.group import Group
+
+SPARE_SHARE: Final = 0.125
+"""Fraction of the spare memory that thawed collections may take."""
+FROZEN_AT_ONCE: Final = 4 << 20
+"""Bytes of thawed collections that are frozen without a pause. That takes about 10 ms."""
+FROZEN_AT_ONCE_IF_SHORT: Final = 32 << 20
+"""The same limit while the node has hardly any free memory."""
+UNMEASURED_GROWTH: Final = 1 << 20
+"""Bytes by which the process may grow before the spare memory is measured again."""
+
+
+class ThawBudget:
+    """The owner of `Keyspace.thawed_max`. Call its methods only while no command handler is running."""
+
+    def __init__(self, group: Group) -> None:
+        self._keyspace = group.keyspace
+        self._limits = group.settings.limits
+        self._scheduler = group.scheduler
+        self._measured_size = 0
+        """Size of the process at the last measurement, or 0 if the next call of `follow` must measure."""
+
+    def follow(self) -> None:
+        """Call `fit` if the process has grown, or if the last call has left collections to freeze."""
+        if process_memory.own_bytes() - self._measured_size >= UNMEASURED_GROWTH:
+            self.fit()
+
+    def fit(self) -> None:
+        """Measure the spare memory, set the budget, and freeze some of what exceeds the budget."""
+        keyspace = self._keyspace
+        keyspace.settle()
+        thawed = keyspace.thawed_bytes()
+        free = machine_memory.until_full(process_memory.unused)
+        budget = int(SPARE_SHARE * (free + thawed))
+        # An operator who sets a low `maxmemory` expects a small process, even on a large machine.
+        budget = max(min(budget, self._limits.maxmemory or budget), THAWED_MIN)
+        # Freezing hundreds of megabytes at once would block the node, so the budget falls in steps.
+        step = FROZEN_AT_ONCE_IF_SHORT if free < machine_memory.RESERVE else FROZEN_AT_ONCE
+        keyspace.thawed_max = max(budget, thawed - step)
+        keyspace.freeze_down_to(keyspace.thawed_max)
+        self._measured_size = process_memory.own_bytes() if keyspace.thawed_max == budget else 0
+
+    def freeze_all(self, done: Callable[[], None]) -> None:
+        """Freeze all collections that are thawed now, and then call `done`. Clients are served in between."""
+        self._keyspace.settle()
+        self._freeze(self._keyspace.thawed_bytes(), done)
+
+    def _freeze(self, left: int, done: Callable[[], None]) -> None:
+        """Freeze another `left` bytes. Clients may thaw collections faster, so this does not wait for 0."""
+        self._keyspace.freeze_down_to(self._keyspace.thawed_bytes() - min(left, FROZEN_AT_ONCE))
+        if left > FROZEN_AT_ONCE:
+            self._scheduler.call_later(0.0, lambda: self._freeze(left - FROZEN_AT_ONCE, done))
+        else:
+            done()

@@ -1,0 +1,132 @@
+"""A node keeps collections thawed while it has memory to spare, and plans for the time to thaw them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from ironkv.admin.client.connection import encode
+from ironkv.features.memory import headroom, machine_memory, thaw_budget
+from ironkv.server import admission
+from ironkv.state.commands.costs.model import work_to_thaw
+from ironkv.state.machine import state_machine
+from tests.features.memory.test_counted_size import info
+from tests.node.virtual import Maker, VirtualNode
+from tests.state.types.test_freezing import fill
+from tests.state.types.test_packing import applied, stored, structures
+
+FEEDS = 20
+THAWED_BYTES = 18_000
+"""A little more than the memory of one thawed feed."""
+POSTS = [f"LSET k{number} 0 123456789" for number in range(FEEDS)]
+
+
+def set_free(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
+    monkeypatch.setattr(machine_memory, "until_full", lambda unused: size)
+
+
+@pytest.fixture
+def node(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> VirtualNode:
+    """Return a leader with ample memory and thawed feeds."""
+    monkeypatch.setattr(thaw_budget, "THAWED_MIN", 0)
+    set_free(monkeypatch, 1 << 30)
+    node = make_cluster(1).boot().elect()
+    node.cluster.advance(1_100)
+    node.client().ask(*(fill("RPUSH", f"k{number}") for number in range(FEEDS)))
+    node.cluster.advance(1_100)
+    post(node, "pipeline")
+    return node
+
+
+def post(node: VirtualNode, way: str) -> list[Any]:
+    """Write to all feeds, and return the replies."""
+    client = node.client()
+    if way == "script":
+        text = (
+            b"for i = 0, %d do redis.call('lset', 'k' .. i, 0, 123456789) end return redis.status_reply('OK')"
+        )
+        client.raw(encode([b"EVAL", text % (FEEDS - 1), b"0"]))
+    else:
+        client.send(*(["MULTI", *POSTS, "EXEC"] if way == "transaction" else POSTS))
+    node.cluster.advance(500)
+    return client.take()[-1] if way == "transaction" else client.take()
+
+
+def test_values_are_frozen_only_when_memory_is_short(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node.cluster.advance(3_000)
+    assert structures(node.keyspace) == FEEDS
+    set_free(monkeypatch, FEEDS * THAWED_BYTES)
+    node.cluster.advance(1_100)
+    assert 0 < node.keyspace.thawed_bytes() <= 2 * FEEDS * THAWED_BYTES // 8
+    set_free(monkeypatch, -1 << 20)
+    node.cluster.advance(1_100)
+    assert not structures(node.keyspace)
+
+
+def test_the_budget_is_at_most_maxmemory(node: VirtualNode) -> None:
+    node.client().ask(f"CONFIG SET maxmemory {5 * THAWED_BYTES}")
+    node.cluster.advance(1_100)
+    assert structures(node.keyspace) == 5
+
+
+def test_the_budget_follows_the_memory_without_a_timer(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """No timer runs while a node replays its log."""
+    monkeypatch.setattr(state_machine, "MEMORY_CHECK_ENTRIES", 1)
+    monkeypatch.setattr(thaw_budget, "UNMEASURED_GROWTH", -1 << 40)
+    monkeypatch.setattr("ironkv.features.memory.pressure.UNMEASURED_BYTES", 0)
+    set_free(monkeypatch, -1 << 20)
+    applied("SET a b", machine=node.group.machine)
+    assert not structures(node.keyspace)
+
+
+def test_memory_purge_freezes_all_values_in_steps(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(thaw_budget, "FROZEN_AT_ONCE", THAWED_BYTES)
+    client = node.client()
+    client.send("MEMORY PURGE")
+    node.cluster.advance(100)
+    assert (client.take(), structures(node.keyspace)) == ([b"OK"], 0)
+    post(node, "pipeline")
+    assert client.ask("MULTI", "MEMORY PURGE", "EXEC")[-1] == [b"OK"]
+    node.cluster.advance(100)
+    assert not structures(node.keyspace)
+
+
+@pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru"])
+@pytest.mark.parametrize("way", ["pipeline", "transaction", "script"])
+def test_thawing_on_a_nearly_full_node_costs_no_key_and_no_write(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch, way: str, policy: str
+) -> None:
+    monkeypatch.setattr(headroom, "MARGIN_MIN", 5 * THAWED_BYTES)
+    client = node.client()
+    client.ask(f"CONFIG SET maxmemory-policy {policy}")
+    client.ask(f"CONFIG SET maxmemory {int(info(client, 'used_memory') / 0.97)}")
+    for _ in range(2):
+        client.ask("MEMORY PURGE")
+        assert set(post(node, way)) == {b"OK"}
+        assert client.ask(*(f"LLEN k{number}" for number in range(FEEDS))) == [300] * FEEDS
+    assert info(client, "evicted_keys") == 0
+
+
+@pytest.mark.parametrize("is_frozen", [False, True])
+def test_a_pipeline_to_many_feeds_gets_several_entries(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch, is_frozen: bool
+) -> None:
+    """The form on the leader must not matter, because a follower may have frozen the values."""
+    if is_frozen:
+        node.client().ask("MEMORY PURGE")
+    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * work_to_thaw(stored(node.keyspace, b"k0")))
+    before = node.core.last_index
+    assert post(node, "pipeline") == [b"OK"] * FEEDS
+    assert 4 <= node.core.last_index - before <= 6
+
+
+def test_a_pipeline_to_one_feed_gets_one_entry(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * work_to_thaw(stored(node.keyspace, b"k0")))
+    before = node.core.last_index
+    node.client().ask(*["LPUSH k0 post", "RPOP k0"] * FEEDS)
+    assert node.core.last_index - before == 1

@@ -1,0 +1,169 @@
+"""Frozen collections: commands thaw them, and they stay thawed until they exceed the keyspace's budget."""
+
+from __future__ import annotations
+
+import random
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+from ironkv.state.commands.scripting.effects import EFFECTS
+from ironkv.state.commands.scripting.redis_call import Context, carry_out_write
+from ironkv.state.commands.table import find
+from ironkv.state.keyspace import draft as draft_module
+from ironkv.state.keyspace import slot_codec
+from ironkv.state.keyspace.draft import Draft
+from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.types.packing import PackedValue
+from ironkv.storage.snapshots.capture import Capture
+from tests.state.types.test_fork import state
+from tests.state.types.test_packing import NOW_MS, applied, stored, structures, words
+
+IDS = random.Random(0).sample(range(1_000_000, 900_000_000), 300)
+ELEMENTS = {"RPUSH": "{0}", "SADD": "{0}", "HSET": "{0} 1", "ZADD": "{0} {0}"}
+
+
+def fill(command: str, key: str = "k") -> str:
+    return f"{command} {key} " + " ".join(map(ELEMENTS[command].format, IDS))
+
+
+def frozen(*lines: str) -> StateMachine:
+    machine = applied(*lines)
+    machine.keyspace.settle()
+    machine.keyspace.pack_oldest()
+    machine.keyspace.freeze_down_to(0)
+    assert not structures(machine.keyspace)
+    return machine
+
+
+def feeds(count: int, thawed: int) -> StateMachine:
+    """Return a machine with `count` frozen lists, and with a budget for `thawed` of them."""
+    machine = frozen(*(fill("RPUSH", f"k{number}") for number in range(count)))
+    machine.keyspace.thawed_max = int(
+        (thawed + 0.5) * stored(machine.keyspace, b"k0").unpacked().size_bytes()
+    )
+    return machine
+
+
+def read(keyspace: Keyspace, line: str) -> Any:
+    return find(words(line)).handler(keyspace.database(0), words(line), NOW_MS)
+
+
+@pytest.mark.parametrize("command", ELEMENTS)
+def test_the_form_changes_neither_the_image_nor_the_count(command: str) -> None:
+    keyspace = applied(fill(command)).keyspace
+    before = state(keyspace), keyspace.settled_bytes()
+    keyspace.freeze_down_to(0)
+    for each in (keyspace, slot_codec.reread(keyspace)):
+        assert bytes.__len__(stored(each)) < 0.7 * stored(each).size_bytes()
+        assert (state(each), each.settled_bytes()) == before
+        each.database(0).find(b"k")
+        assert structures(each) == 1
+        assert (state(each), each.settled_bytes()) == before
+
+
+def test_contents_that_compress_well_count_like_any_others() -> None:
+    repeated = frozen("RPUSH k " + " ".join("1" * len(str(each)) for each in IDS))
+    assert repeated.keyspace.settled_bytes() == frozen(fill("RPUSH")).keyspace.settled_bytes()
+
+
+def test_a_value_is_frozen_when_it_is_new_and_then_only_beyond_the_budget() -> None:
+    machine = applied(fill("RPUSH"))
+    machine.keyspace.pack_oldest()
+    assert not structures(machine.keyspace)
+    applied("LPOP k", machine=machine).keyspace.settle()
+    machine.keyspace.pack_oldest()
+    assert structures(machine.keyspace) == 1
+
+
+@pytest.mark.parametrize("line", ["EXPIRE k 100", "PERSIST k", "SET k v NX"])
+def test_commands_on_the_key_alone_do_not_thaw(line: str) -> None:
+    keyspace = applied(line, machine=frozen(fill("RPUSH"))).keyspace
+    for each in ("EXISTS k", "TTL k", "TYPE k"):
+        read(keyspace, each)
+    assert not structures(keyspace)
+
+
+@pytest.mark.parametrize("way", ["alone", "in a transaction", "as effects"])
+@pytest.mark.parametrize("write", ["LPUSH k{} post", "COPY k0 copy{}"])
+def test_the_budget_holds_within_one_entry(way: str, write: str) -> None:
+    machine = feeds(9, thawed=2)
+    writes = [words(write.format(number)) for number in range(9)]
+    wrapped = {"in a transaction": [[b"EXEC", 0, writes]], "as effects": [[EFFECTS, writes]]}
+    peaks = []
+    machine.keyspace.add_capture(lambda values: peaks.append(structures(machine.keyspace)))
+    applied(*wrapped.get(way, writes), machine=machine)
+    assert max(peaks) <= 3
+    assert structures(machine.keyspace) <= 2
+
+
+def test_a_write_keeps_the_structures_that_it_is_changing() -> None:
+    machine = feeds(2, thawed=0)
+    applied("LMOVE k0 k1 LEFT LEFT", machine=machine)
+    assert [len(stored(machine.keyspace, key)) for key in (b"k0", b"k1")] == [299, 301]
+
+
+def test_reads_replace_the_values_that_were_thawed_first() -> None:
+    keyspace = feeds(4, thawed=2).keyspace
+    assert [read(keyspace, f"LLEN k{number}") for number in range(4)] == [300] * 4
+    is_frozen = [type(stored(keyspace, b"k%d" % number)) is PackedValue for number in range(4)]
+    assert is_frozen == [True, True, False, False]
+
+
+@pytest.mark.parametrize("line", ["DEL k", "SET k v", "FLUSHALL", "LTRIM k 0 5", "RPUSH k" + " x" * 1_000])
+def test_a_value_that_cannot_be_frozen_any_more_leaves_the_budget(line: str) -> None:
+    machine = applied("LPUSH k post", machine=frozen(fill("RPUSH")))
+    assert machine.keyspace.thawed_bytes()
+    applied(line, machine=machine).keyspace.settle()
+    assert not machine.keyspace.thawed_bytes()
+
+
+def test_a_snapshot_has_the_value_from_before_a_read_and_a_write() -> None:
+    machine = frozen(fill("ZADD"))
+    image = state(machine.keyspace)
+    capture = Capture(machine.keyspace)
+    read(machine.keyspace, "ZCARD k")
+    applied("ZADD k 1 new", machine=machine)
+    assert [[part[1] for _, part in capture.walk() if part]] == [*image.values()]
+
+
+def test_a_draft_hands_over_what_it_has_thawed_but_not_its_changes() -> None:
+    keyspace = feeds(2, thawed=2).keyspace
+    image = state(keyspace)
+    with closing(Draft(keyspace, NOW_MS, 2)) as draft:
+        carry_out_write(Context(), find(words("LPOP k0")), draft.database(0), words("LPOP k0"), NOW_MS)
+        assert [read(draft, "LLEN k0"), read(draft, "LLEN k1")] == [299, 300]
+        assert not structures(keyspace)
+    assert (structures(keyspace), state(keyspace)) == (2, image)
+
+
+def test_a_draft_hands_over_no_value_that_was_replaced() -> None:
+    machine = feeds(1, thawed=1)
+    with closing(Draft(machine.keyspace, NOW_MS, 2)) as draft:
+        read(draft, "LLEN k0")
+        applied("LPOP k0", machine=machine)  # a new leader's entry, before the script's thread has ended
+    assert read(machine.keyspace, "LLEN k0") == 299
+
+
+def test_a_draft_has_a_budget_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(draft_module, "THAWED_MIN", 0)
+    keyspace = feeds(9, thawed=2).keyspace
+    with closing(Draft(keyspace, NOW_MS, 2)) as draft:
+        for args in [words(f"LPOP k{number}") for number in range(9)] * 2:
+            carry_out_write(Context(), find(args), draft.database(0), args, NOW_MS)
+        assert structures(draft) == 2
+        assert [read(draft, f"LLEN k{number}") for number in range(9)] == [298] * 9
+
+
+@pytest.mark.parametrize("command", ELEMENTS)
+def test_a_draft_freezes_its_fork_like_the_real_value(command: str) -> None:
+    machine = frozen(fill(command))
+    args = words(f"{command} k " + ELEMENTS[command].format(7))
+    with closing(Draft(machine.keyspace, NOW_MS, 2)) as draft:
+        carry_out_write(Context(), find(args), draft.database(0), [*args], NOW_MS)
+        draft.freeze_down_to(0)
+        of_draft = stored(draft).items()
+    applied(args, machine=machine).keyspace.freeze_down_to(0)
+    assert of_draft == stored(machine.keyspace).items()
