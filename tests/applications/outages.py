@@ -84,6 +84,7 @@ class Workers(contextlib.ExitStack):
             each.resume_feeding()
 
     def problems(self) -> Problems:
+        wait_for_jobs(self._working)  # after its own node was down for long, RQ may sleep for another minute
         self._working = wait_for_jobs(self._working)
         for each in self._working:
             each.hold_feeding()
