@@ -7,15 +7,17 @@ import sys
 import tracemalloc
 from collections.abc import Callable
 from typing import Any
+from unittest import mock
 
 import pytest
 
-from ironkv.state.keyspace import database, keyspace
+from ironkv.state.keyspace import database, keyspace, size_count
 from ironkv.state.keyspace.accesses import AccessTimes
 from ironkv.state.types.hashes import Hash
 from ironkv.state.types.packing import PackedValue, packed
 from ironkv.state.types.sets import Set
 from ironkv.state.types.zsets import SortedSet
+from tests.recount import check_size
 from tests.state.commands.local import Local
 
 COUNT = 6_000
@@ -142,3 +144,14 @@ def test_opened_keys_are_settled_without_a_timer(monkeypatch: pytest.MonkeyPatch
     if local.keyspace.packing_due:
         local.keyspace.pack_oldest()
     assert len(local.db.size.opened) <= 10
+
+
+def test_the_count_stays_right_if_the_memory_runs_out_while_it_is_settled() -> None:
+    local = Local()
+    local.pack = lambda: None  # type: ignore[method-assign]
+    local.do("SADD first a")
+    local.do("ZADD second 1 a")
+    measures = mock.patch.object(size_count, "is_packable", side_effect=[True, MemoryError])
+    with measures, pytest.raises(MemoryError):
+        local.keyspace.settle()
+    check_size(local.keyspace)
