@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.admin.diagnosis import proxy_checks
+from ironkv.admin.diagnosis import cluster_checks, proxy_checks
 from ironkv.admin.diagnosis.findings import Finding, Level
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.errors import CommandError
@@ -19,14 +19,29 @@ def proxy(cluster: Cluster) -> VirtualProxy:
     return VirtualProxy(cluster, failover_timeout_s=3.0)
 
 
-def findings(cluster: Cluster) -> list[Finding]:
-    """Return the problems that the doctor finds with the proxy."""
+def statuses(cluster: Cluster) -> list[NodeStatus]:
     nodes = []
     for name, node in cluster.nodes.items():
         [text] = node.client().ask("INFO everything health")
         info = dict(line.split(":", 1) for line in text.decode().splitlines() if ":" in line)
         nodes.append(NodeStatus(name, "10.0.0.1", 0, info))
-    return [each for each in proxy_checks.judge(nodes) if each.is_problem]
+    return nodes
+
+
+def findings(cluster: Cluster) -> list[Finding]:
+    """Return the problems that the doctor finds with the proxy."""
+    return [each for each in proxy_checks.judge(statuses(cluster)) if each.is_problem]
+
+
+def test_the_doctor_counts_the_clients_that_wait_in_an_outage(cluster: Cluster, proxy: VirtualProxy) -> None:
+    apps = [proxy.client(), proxy.client()]
+    proxy.kill("node2")
+    proxy.kill("node3")
+    for app in apps:
+        app.send("INCR n")
+    nodes = statuses(cluster.advance(2_000))
+    [finding] = cluster_checks._leader(nodes, nodes)
+    assert finding.text.startswith("there is no leader, so nothing can be written (2 clients are waiting)")
 
 
 def test_new_connections_fail_while_the_polls_work(
