@@ -329,6 +329,16 @@ def test_a_waiting_request_fails_once_a_later_one_is_for_a_healthy_shard(made: S
     assert codes(stage.ask("INCR b")) == ["-CLUSTERDOWN", 1]
 
 
+def test_a_shared_connection_keeps_serving_the_healthy_shard(made: Shards) -> None:
+    """A request for the lost shard is always the last one, so the connection's queue never becomes empty."""
+    stage = Stage(made, failover_timeout_s=1.0)
+    lose(stage, stage.second)
+    replies = stage.ask("GET a")
+    for _ in range(20):
+        replies += stage.ask("INCR b", "SET a " + "x" * 50_000)
+    assert [each for each in replies if type(each) is int] == [*range(1, 21)]
+
+
 def test_a_write_that_holds_up_others_gets_unknown_only_after_the_timeout(made: Shards) -> None:
     stage = Stage(made, failover_timeout_s=1.0)
     assert stage.ask("INCR a") == [1]
