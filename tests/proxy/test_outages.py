@@ -77,7 +77,7 @@ class Outage:
     def is_closed(self) -> bool:
         if isinstance(self.client, Application):
             return self.client.is_closed
-        return bool(self.client.transport.closed)
+        return bool(self.client.transport.closed or self.client.transport.aborted)
 
 
 @pytest.fixture(params=WAYS)
@@ -223,6 +223,18 @@ def test_a_blocked_worker_outlasts_a_long_isolation_of_its_proxy(make_cluster: M
     outage.proxy.muted.clear()
     outage.read("RPUSH jobs j")
     assert outage.codes() == [[b"jobs", b"j"]]
+
+
+@pytest.mark.parametrize("way", ["follower", "leader"])
+def test_the_wait_does_not_count_towards_the_idle_timeout(make_cluster: Maker, way: str) -> None:
+    outage = Outage(make_cluster, way)
+    assert outage.client.ask("CONFIG SET timeout 4") == [b"OK"]
+    outage.begin()
+    assert outage.codes("INCR n") == []
+    assert outage.end() + outage.codes(ms=1_000) == [1]
+    assert not outage.is_closed
+    outage.cluster.advance(5_000)
+    assert outage.is_closed
 
 
 # -- a client that hangs up
