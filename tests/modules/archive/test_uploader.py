@@ -540,6 +540,17 @@ def test_change_of_the_key_starts_a_snapshot(url: str, node: Server, client: Cli
     assert restore(url, tmp_path / "new", "-i", key).json["digest"] == state_of(node).digest.hex()
 
 
+@pytest.mark.system
+def test_archive_with_a_log_in_plain_text_is_not_called_encrypted(
+    url: str, node: Server, client: Client
+) -> None:
+    for words in ([], [], ["-r", pyrage.x25519.Identity.generate().to_public()]):
+        client.call("INCR", "a")
+        assert once(url, node, *words).status == 0
+    Bucket(url).delete(catalog_of(url).snapshots[0].part(1))
+    assert "the older ones in plain text" in ironkv("archive", "list", url).out
+
+
 def test_fingerprint_of_an_ssh_key_is_stable() -> None:
     key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIHsKLqeplhpW+uObz5dvMgjz1OxfM/XXUB+VHtZ6isGN"
     one, other = encryption.recipients(f"{key}\n{key} with a comment")

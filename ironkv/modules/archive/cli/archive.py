@@ -323,7 +323,11 @@ def _show(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> di
 
 
 def _begins_in_plain_text(archive: Archive, catalog: Catalog) -> bool:
-    """Return whether the oldest readable snapshot is from before the encryption was turned on."""
+    """Return whether the oldest segment or readable snapshot is from before the encryption was turned on."""
+    with suppress(FatalError, Missing):
+        # A merged segment begins before the oldest snapshot, and stays when the snapshot before it expires.
+        if catalog.segments and not archive.segment_frames(catalog.segments[0])[0].encrypted:
+            return True
     for snapshot in (each for one in catalog.ranges for each in one.snapshots):
         with suppress(FatalError, Missing):  # it is corrupt, which `verify` reports, or has just expired
             return not archive.is_encrypted(snapshot)
