@@ -27,11 +27,11 @@ OK: Final = b"+OK\r\n"
 QUEUED: Final = b"+QUEUED\r\n"
 UNKNOWN: Final = errors.OutcomeUnknown(errors.UNKNOWN).wire
 """Error of a node that has lost its leadership. Proxies of all versions recognize it by its whole text."""
-# No text of an unknown outcome may quote another error. A client that looks for the word CLUSTERDOWN in an
+# No text of an unknown outcome may contain the word CLUSTERDOWN. A client that looks for that word in an
 # error would conclude that nothing was done.
-TIMED_OUT: Final = (
-    b"-UNKNOWN the proxy got no reply to this write within --failover-timeout, because the leader is down, "
-    b"busy or unreachable: it may or may not have happened\r\n"
+_TIMED_OUT: Final = (
+    b"-UNKNOWN the proxy got no reply to this write within --failover-timeout, so it may or may not have "
+    b"happened: "
 )
 LINK_LOST: Final = (
     b"-UNKNOWN the proxy lost its connection to the leader while this request was in flight, and the cluster "
@@ -70,7 +70,7 @@ def is_not_served(wire: bytes) -> bool:
 
 def is_unknown(wire: bytes) -> bool:
     """Return whether `wire` is an UNKNOWN error, by which a node or the proxy reports an uncertain write."""
-    return wire.startswith((UNKNOWN, TIMED_OUT, LINK_LOST, b"-UNKNOWN this node "))
+    return wire.startswith((UNKNOWN, _TIMED_OUT, LINK_LOST, b"-UNKNOWN this node "))
 
 
 def lacks_items(wire: bytes) -> bool:
@@ -111,6 +111,11 @@ def unreachable_leader(leader: str, failure: str) -> bytes:
 def refused_by_leader(refusal: bytes) -> bytes:
     """Return the error for a request that was not sent, because the leader keeps refusing the proxy."""
     return b"-CLUSTERDOWN the leader refuses the proxy: %b" % refusal[1:]
+
+
+def as_unknown(error: bytes) -> bytes:
+    """Return the error for a write that may have run, with the cause that a CLUSTERDOWN `error` gives."""
+    return _TIMED_OUT + error[1:].replace(b"CLUSTERDOWN ", b"")
 
 
 def as_loading(error: bytes) -> bytes:

@@ -44,7 +44,9 @@ def test_a_write_that_no_link_delivers_fails_in_time(
         patch.setattr(End, "_take", drop_large)
         app.send("SET k " + "x" * 3_000)
         cluster.advance(12_500)
-    assert app.take()[0].startswith("-UNKNOWN")
+    [error] = app.take()
+    assert error.startswith("-UNKNOWN")
+    assert error.endswith("the proxy cannot deliver this request to it; check firewalls and the MTU")
     assert "check firewalls and the MTU" in caplog.text
     app.send("INCR n")
     cluster.advance(200)

@@ -66,7 +66,9 @@ def test_a_partition_from_the_leader_is_no_election(cluster: Cluster, proxy: Vir
     app.send("INCR n", "GET n")
     cluster.advance(4_000)
     unknown, refused = app.take()
-    assert f"{unknown}\r\n".encode() == replies.TIMED_OUT
+    assert replies.is_unknown(unknown.encode())
+    assert "happened: the leader is node2, but the proxy cannot connect" in unknown
+    assert "CLUSTERDOWN" not in unknown
     failure = "cannot connect to 10.0.0.1:7001: no answer"
     assert refused == f"-CLUSTERDOWN the leader is node2, but the proxy {failure}"
     [finding] = findings(cluster)
