@@ -125,3 +125,10 @@ def test_the_plugin_is_registered_and_imports_nothing_else() -> None:
 
 def test_the_code_under_test_is_not_rewritten() -> None:
     assert "@pytest_ar" not in vars(sys.modules[Server.__module__])
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("kind", [Server, Cluster])
+def test_a_setting_outside_of_a_section_gets_an_example(kind: Any, tmp_path: Path) -> None:
+    with pytest.raises(TypeError, match=r"""'maxmemory' is not a section: .*{"limits": {"maxmemory"""):
+        kind(parent=tmp_path, settings={"maxmemory": "100mb"})

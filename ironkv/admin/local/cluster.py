@@ -181,7 +181,7 @@ def node_file(
 
     `members` has the id, client port and cluster port of every node, all on 127.0.0.1. `settings` has further
     values by section, which override the defaults. By default, HTTP is disabled, and a single member is a
-    standalone server.
+    standalone server. Raises TypeError if `settings` has a value outside of a section.
     """
     port, cluster_port = next((p, c) for name, p, c in members if name == node_id)
     sections: dict[str, dict[str, TomlValue]] = {
@@ -193,6 +193,11 @@ def node_file(
     if http_ports is not None:
         sections["http"]["port"] = http_ports[node_id]
     for name, values in settings.items():
+        if not isinstance(values, Mapping):
+            raise TypeError(
+                f"{name!r} is not a section: the settings must have the sections of the TOML file, as in "
+                '{"limits": {"maxmemory": "100mb"}}'
+            )
         sections.setdefault(name, {}).update(values)
     of_http: Mapping[str, dict[str, TomlValue]] = {
         name: {"http_port": port} for name, port in (http_ports or {}).items()
