@@ -47,7 +47,10 @@ Python runs a full collection after the last number of young ones, which include
 def main() -> None:
     """Run `ironkv-server`."""
     protect_standard_error()
-    sys.exit(serve(sys.argv[1:], "ironkv-server"))
+    try:
+        sys.exit(serve(sys.argv[1:], "ironkv-server"))
+    except KeyboardInterrupt:  # Ctrl-C during the start, before the node handles the signal itself
+        sys.exit(exit_status.INTERRUPTED)
 
 
 def serve(arguments: Sequence[str], program: str) -> int:
@@ -74,6 +77,12 @@ def serve(arguments: Sequence[str], program: str) -> int:
     )
     if settings.ignored:
         logging.warning("these directives have no effect in IronKV: %s", " ".join(settings.ignored))
+    if settings.log.file and "daemonize" in settings.ignored:  # without any output, it would seem to hang
+        print(
+            f"{program}: running in the foreground, because IronKV ignores `daemonize`. "
+            f"The log is in {settings.log.file}",
+            file=sys.stderr,
+        )
     _warn_of_unused_data(settings)
     _fit_maxclients(settings)
     try:

@@ -10,7 +10,6 @@ import sys
 from collections.abc import Sequence
 
 from ironkv import exit_status
-from ironkv.cli.parser import parse
 from ironkv.system.log_output import protect_standard_error
 
 
@@ -18,6 +17,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command line, by default that of this process, and return its exit status."""
     _prepare_streams()
     try:
+        from ironkv.cli.parser import parse  # here, so that Ctrl-C during its imports prints no traceback
+
         options = parse(sys.argv[1:] if arguments is None else arguments)
         from ironkv.cli.failure import guarded  # late, because --help need not wait for its imports
 

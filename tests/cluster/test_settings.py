@@ -71,6 +71,21 @@ def test_invalid_setting_in_the_environment_is_reported(tmp_path: Path) -> None:
 
 
 @pytest.mark.system
+def test_daemonize_is_explained_and_ctrl_c_during_the_start_is_quiet(tmp_path: Path) -> None:
+    program = (
+        "import signal, ironkv.__main__ as server; signal.signal(signal.SIGINT, signal.default_int_handler); "
+        "server._check_files = lambda directory: signal.raise_signal(signal.SIGINT); server.main()"
+    )
+    command = [sys.executable, "-c", program, "--daemonize", "yes", "--logfile", "log"]
+    done = subprocess.run(
+        command, cwd=tmp_path, env=surroundings(), capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 130
+    (line,) = done.stderr.splitlines()
+    assert re.search(r"running in the foreground, .*`daemonize`\. The log is in .*log$", line)
+
+
+@pytest.mark.system
 def test_missing_config_file_is_reported(tmp_path: Path) -> None:
     done = run("--config", "nowhere.toml", cwd=tmp_path)
     assert done.returncode != 0
