@@ -75,6 +75,12 @@ def wrong(nodes: list[NodeStatus]) -> list[Finding]:
     return [finding for finding in judged(nodes) if finding.is_problem]
 
 
+def test_the_feature_level_of_a_loading_node_is_not_compared() -> None:
+    nodes = cluster(raft_feature_level="1")
+    nodes[1].info["loading"] = "1"
+    assert not [finding for finding in wrong(nodes) if "feature level" in finding.text]
+
+
 def test_a_node_without_maxmemory_gets_a_warning() -> None:
     nodes = cluster()
     nodes[1].info["maxmemory"] = "0"

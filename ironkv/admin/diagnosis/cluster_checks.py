@@ -332,7 +332,8 @@ def _versions(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         )
     elif there:
         yield fine("versions", f"{next(iter(versions.values()))} on all nodes")
-    intact = [node for node in there if not node.is_recovering]  # an empty node begins at the lowest level
+    # A node reports the lowest level until it has loaded its state, or has got the state from the leader.
+    intact = [node for node in there if node.is_loaded and not node.is_recovering]
     levels = {node.id: level for node in intact if (level := node.info.get("raft_feature_level"))}
     if len({*levels.values()}) > 1:
         yield warning(
