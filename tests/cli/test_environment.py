@@ -17,6 +17,7 @@ from ironkv.admin.local.proxy import accepts_connections
 from ironkv.cli.__main__ import main
 from ironkv.cli.local.status import wrong_password
 from ironkv.cli.online.connection_options import (
+    DEFAULTS,
     ENDPOINTS,
     TLS_VARIABLES,
     access_from,
@@ -25,6 +26,7 @@ from ironkv.cli.online.connection_options import (
 )
 from ironkv.cli.online.status import _read_again
 from ironkv.cli.parser import parse
+from ironkv.config import local_cluster
 from ironkv.config.sources import load
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.cli.secure_cluster import secure_cluster
@@ -54,6 +56,28 @@ def test_each_option_overrides_only_its_own_variable(
     assert [(each.host, each.port) for each in endpoints] == addresses
     for each in endpoints:
         assert ((each.user, each.password), each.context is not None) == (login, uses_tls)
+
+
+@pytest.mark.system
+def test_the_other_local_nodes_answer_for_a_dead_node_at_the_default_address(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def ports(*words: str) -> list[int]:
+        return [each.port for each in endpoints_from(parse(["status", *words]))]
+
+    with Cluster(parent=tmp_path, settings=CALM) as cluster:
+        first, second, third = cluster.nodes
+        monkeypatch.chdir(cluster.directory)
+        monkeypatch.setitem(DEFAULTS, "port", first.port)
+        first.kill()
+        assert ports() == [first.port], "this user has not started the cluster with `ironkv cluster`"
+        local_cluster.LOCK.touch()
+        assert ports() == [first.port, second.port, third.port]
+        assert access_from(parse(["status"])).port != first.port
+        assert ports("-p", str(first.port)) == [first.port]
+        for port in (second.port, *free_ports(1)):
+            monkeypatch.setitem(DEFAULTS, "port", port)
+            assert ports() == [port], "a node that runs, or another server, has no substitute"
 
 
 def test_a_local_cluster_is_not_reached_with_the_tls_of_another_cluster() -> None:

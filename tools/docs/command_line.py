@@ -46,6 +46,9 @@ export IRONKV_USER=monitor IRONKV_PASSWORD=$(cat monitor.secret)
 | `IRONKV_KEY` | `--key` | private key of the client certificate |
 | `IRONKV_SNI` | `--sni` | name to expect in the certificates |
 
+A command without an address connects to 127.0.0.1:6379. If that is a stopped node of the local cluster \
+in the working directory, the command uses the other nodes of that cluster.
+
 A command uses the first listed node that knows a leader, or else the first one that answers. It asks each \
 node with INFO, and skips a node that is silent for 3 seconds.
 With shards, list the nodes of one shard only, because `ironkv members` acts on the shard of the node that \

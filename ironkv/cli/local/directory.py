@@ -213,6 +213,20 @@ class ClusterDirectory:
                 return node.access
         raise Refused(f"no node is running: `{self.command('start')}` starts them", exit_status.UNAVAILABLE)
 
+    def substitutes_for(self, host: str, port: int) -> list[Node]:
+        """Return the running nodes of a shard if its node with this address is down, and otherwise none.
+
+        The result is also empty unless the current user has started this cluster, because a tool would send
+        its password to these nodes. Raises Refused if a settings file is invalid.
+        """
+        if local_cluster.node_file(self.path, "node1") is None:
+            return []
+        cluster = NodeSet([Node(_settings(file), self.path) for file in self.files()])
+        for shard in self.shards(cluster).values():
+            if any((node.host, node.port) == (host, port) and node.process() is None for node in shard.nodes):
+                return [node for node in shard.nodes if node.process() is not None]
+        return []
+
     @property
     def token_file(self) -> Path:
         """File with the token of the console, if `start` has created one."""

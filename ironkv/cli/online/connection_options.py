@@ -12,6 +12,7 @@ IRONKV_TLS, for example, which resemble the sections `node` and `tls`.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import errno
 import getpass
 import os
@@ -26,6 +27,7 @@ from ironkv import exit_status
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import PASSWORDS, USER
 from ironkv.admin.client.endpoints import choose_endpoint
+from ironkv.admin.local.nodes import Node
 from ironkv.cli import arguments
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.local.directory import ClusterDirectory
@@ -216,9 +218,15 @@ def endpoints_from(options: argparse.Namespace) -> list[Access]:
         local = ClusterDirectory.find(options.dir).access()
         return [local if password is None else replace(local, user=given.user, password=password)]
     access = Access(given.host, given.port, given.user, password, context_of(given), given.sni)
-    if has_address or not given.endpoints:
+    if has_address:
         return [access]
-    return [access.for_node(*each) for each in given.endpoints]
+    if given.endpoints:
+        return [access.for_node(*each) for each in given.endpoints]
+    # The default address may belong to a stopped node of the local cluster in the working directory.
+    others: list[Node] = []
+    with contextlib.suppress(Refused):
+        others = ClusterDirectory.find(None).substitutes_for(access.host, access.port)
+    return [access, *(access.for_node(node.host, node.port) for node in others)]
 
 
 def access_from(options: argparse.Namespace) -> Access:
