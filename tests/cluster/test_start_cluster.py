@@ -239,6 +239,33 @@ def test_rolling_restart_keeps_the_clients_of_the_proxy_served(script: Script) -
         main(["cluster", "stop", "--dir", directory])
 
 
+@pytest.mark.system
+def test_restart_of_the_proxy_refuses_no_connection(script: Script) -> None:
+    (port,) = free_ports(1)
+    directory = script.cluster.directory
+    proxy = LocalProxy(port, script.nodes[0], directory)
+    try:
+        assert script.run("start", "--proxy-port", str(port)).returncode == 0
+        old = proxy.process()
+        with ThreadPoolExecutor(1) as pool:
+            restart = pool.submit(script.run, "restart", "proxy")
+            while not restart.done():
+                assert accepts_connections(port)
+                time.sleep(0.02)
+        assert restart.result().returncode == 0, restart.result()
+        new = proxy.process()
+        assert new not in (None, old)
+        assert proxy.serves()
+
+        with pytest.MonkeyPatch.context() as patch:  # a proxy that cannot start
+            patch.setattr(proxy, "_command_line", lambda: ["sh", "-c", "sleep 0.2; exit 64"])
+            with pytest.raises(Refused, match="the old one keeps running"):
+                lifecycle.replace_proxy(proxy, lifecycle.GRACE_S)
+        assert proxy.process() == new
+    finally:
+        main(["cluster", "stop", "--dir", str(directory)])
+
+
 def report_subscribers_at_risk(proxy: Client, count: int) -> None:
     """Send the report with which a proxy polls a node."""
     report = (

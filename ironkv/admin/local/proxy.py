@@ -26,7 +26,10 @@ class LocalProxy(BackgroundProgram):
         self._node = node
 
     def _command_line(self) -> list[str]:
-        return [*proxy_command_line(self.port, self._node), "--dir", str(self.directory)]
+        words = [*proxy_command_line(self.port, self._node), "--dir", str(self.directory)]
+        if self.process() is not None:
+            words.append("--replace")
+        return words
 
     def serves(self) -> bool:
         """Return whether a leader answers through the proxy, if only by asking for a password."""

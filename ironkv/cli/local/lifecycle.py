@@ -7,6 +7,7 @@ import math
 import os
 import shlex
 import shutil
+import signal
 import sys
 import time
 from collections.abc import Mapping, Sequence
@@ -203,6 +204,29 @@ def start_proxy(proxy: LocalProxy) -> None:
     if proxy.process() is None:
         why = f"the proxy exited: {proxy.log_tail(1)} (see {proxy.log_path})"
         raise Refused(why, max(proxy.last_status, exit_status.FAILED))
+
+
+def replace_proxy(proxy: LocalProxy, grace_s: float) -> None:
+    """Restart the proxy as `ironkv proxy --replace` does, so that no connection is refused.
+
+    Raises Refused if the new proxy exits, for example because no leader answers. The old proxy then keeps
+    running.
+    """
+    old = proxy.process()
+    if old is None or sys.platform != "linux":
+        stop([proxy], grace_s)
+        start_proxy(proxy)
+        return
+    print(f"· replacing the proxy on {HOST}:{proxy.port}", flush=True)
+    proxy.start()
+    deadline = time.monotonic() + START_TIMEOUT + grace_s
+    while not old.wait_gone(0.1):  # the old proxy exits once the new one accepts clients
+        if proxy.process() is None:
+            old.save(proxy.pid_path)
+            why = f"the new proxy exited, so the old one keeps running: {proxy.log_tail(1)}"
+            raise Refused(f"{why} (see {proxy.log_path})", max(proxy.last_status, exit_status.FAILED))
+        if time.monotonic() >= deadline:
+            old.send(signal.SIGKILL)
 
 
 def _print_console(node: Node, token: str) -> None:

@@ -242,10 +242,11 @@ def _restart(options: argparse.Namespace) -> int:
         if options.rolling:
             lifecycle.restart_in_turn(directory, cluster, chosen, options.timeout)
             chosen = []
-            if PROXY_ID not in options.ids:  # its clients would lose their connections
-                proxy = None
-        _shut_down(chosen, proxy, options.timeout)
-        _bring_up(directory, cluster, chosen, proxy)
+        stopped_proxy = None if options.rolling or options.ids else proxy  # it stops with the whole cluster
+        _shut_down(chosen, stopped_proxy, options.timeout)
+        _bring_up(directory, cluster, chosen, stopped_proxy)
+        if proxy is not None and PROXY_ID in options.ids:
+            lifecycle.replace_proxy(proxy, options.timeout)
     return _show(directory, cluster, options, after_start=True)
 
 
