@@ -38,11 +38,11 @@ def prefix_of(key: bytes) -> bytes:
     """Return the prefix of a key, including its separator, or an empty string if the key has none.
 
     The prefix ends at the first colon, so `user:17:name` has the prefix `user:`. In a key without a colon,
-    the prefix is the leading words, so `celery-task-meta-4f2a` has the prefix `celery-task-meta-`.
+    the prefix is the leading words, so `celery-task-meta-4f2a` has the prefix `celery-task-meta-`. A leading
+    colon does not count, so Django's `:1:page` has the prefix `:1:`.
     """
-    name, colon, _ = key.partition(b":")
-    if colon:
-        return name + colon
+    if end := key.find(b":", 1) + 1:
+        return key[:end]
     words = _LEADING_WORDS.match(key)
     return words[0] if words else b""
 

@@ -29,6 +29,7 @@ def test_key_without_a_colon_has_its_leading_words_as_prefix() -> None:
         b"rate-limit:user-a": b"rate-limit:",
         b"3f2a9c1e-0b7d": b"",
         b"celery": b"",
+        b":1:page": b":1:",
     }
     assert {key: prefix_of(key) for key in prefixes} == prefixes
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 import urllib.error
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,6 +13,7 @@ from urllib.parse import quote
 import pytest
 
 from ironkv.admin.client.connection import Client
+from ironkv.node.http.history import History
 from ironkv.testing import Cluster, Node, Server, wait_for
 from tests.cluster.conftest import CALM
 from tests.modules.migration.source_server import PASSWORD, running_source
@@ -200,6 +202,16 @@ def test_tree_opens_prefixes_and_values_have_pages(page: Page, node: Node, clien
     page.find("#scanned", "11 keys")
 
 
+def test_tree_has_folders_for_the_keys_of_celery_and_django(page: Page, node: Node, client: Client) -> None:
+    results = ["celery-task-meta-4f2a0c1e-77", "celery-task-meta-abcdefab-cafe-12"]
+    for key in (*results, "celery-1", "celery-2", ":1:page", ":1:menu"):
+        client.call("SET", key, "x")
+    page.log_in(url(node, f"/keys#db=0&key={results[0]}"), TOKEN)
+    page.find("#tree a[aria-current]", "4f2a0c1e-77")
+    assert page.texts("#tree button .name") == [":1", "celery", "celery-task-meta"]
+    assert page.texts("#tree [aria-expanded=true] .name") == ["celery-task-meta"]
+
+
 def test_empty_tree_shows_the_first_keys_that_arrive(page: Page, node: Node, client: Client) -> None:
     page.log_in(url(node, "/keys"), TOKEN)
     page.find("#tree", "db0 is empty")
@@ -340,6 +352,25 @@ def samples(node: Node) -> dict[str, Any]:
     except urllib.error.URLError:
         return {}
     return found
+
+
+def test_overview_shows_a_stop_of_all_nodes_as_a_gap(page: Page, tmp_path: Path) -> None:
+    server = Server(parent=tmp_path, settings={"http": {"enabled": True, "token": TOKEN}})
+    now = int(time.time())
+    rows = [[now - ago, 5, 0, 0, 1_000, 0, None, 0, 0, server.id] for ago in (210, 180, 150, 120)]
+    server.data_dir.mkdir(parents=True)
+    history = History(server.id, server.data_dir)
+    history.write(history.add(server.id, rows), anew=True)
+    with server:
+        page.log_in(url(server), TOKEN)
+        page.wait("document.querySelectorAll('#timeline > *').length === 2")
+        before, after = page.look(
+            "[...document.querySelectorAll('#timeline > *')].map((it) => it.getBoundingClientRect().toJSON())"
+        )
+        assert after["left"] - before["right"] > before["width"]
+        line = "[[[0, 5], [30, 5], [150, 7]]]"
+        drawn = page.look(f"import('/console/charts.js').then((it) => it.together({line}, 1))")
+        assert drawn == [[0, 30, 31, 150], [5, 5, None, 7]]
 
 
 def test_overview_shows_a_failover_on_one_screen(page: Page, cluster: Cluster) -> None:

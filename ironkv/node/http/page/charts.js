@@ -98,11 +98,19 @@ class Chart {
   }
 }
 
+const timeOf = (row) => Math.round(row[TIME]);
+const ascending = (times) => [...new Set(times)].sort((a, b) => a - b);
+
+// Return the first second of each period without any row, such as the time for which the whole cluster was stopped.
+function gapsIn(rows) {
+  const times = ascending(rows.map(timeOf));
+  return times.filter((time, index) => times[index + 1] - time > 2 * samples.step).map((time) => time + 1);
+}
+
 // Merge the rows of several nodes into [times, values, …]. Values between two rows are interpolated, unless these are
 // far apart. So a line has a gap where the node was down, and ends with its last value.
-function together(lines, column) {
-  const timeOf = (row) => Math.round(row[TIME]);
-  const times = [...new Set(lines.flat().map(timeOf))].sort((a, b) => a - b);
+export function together(lines, column) {
+  const times = ascending([...lines.flat().map(timeOf), ...gapsIn(lines.flat())]);
   return [times, ...lines.map((rows) => {
     let next = 0;
     return times.map((time) => {
@@ -169,10 +177,12 @@ const untilNow = (values) => (node, now) => {
 export const witnessOf = ({ nodes, mine }) => nodes.reduce((oldest, { told }) => (told?.uptime > oldest.uptime + 5 ? told : oldest), mine);
 
 // Return the periods of leadership, {from, to, leader or null, term}: from the events of the node that has run
-// longest, and before its start from its samples, which do not have the term.
+// longest, and before its start from its samples, which do not have the term. A gap in the samples has no leader.
 export function reigns(state) {
   const witness = witnessOf(state);
-  const earlier = sampled(witness).filter((row) => row[TIME] < (witness.events[0]?.[0] ?? Infinity)).map((row) => [row[TIME], null, null, row[LEADER]]);
+  const gaps = gapsIn([...Object.values(samples.nodes).flat(), ...witness.events.slice(0, 1)]).map((time) => ({ [TIME]: time, [LEADER]: null }));
+  const earlier = [...sampled(witness), ...gaps].filter((row) => row[TIME] < (witness.events[0]?.[0] ?? Infinity))
+    .sort((a, b) => a[TIME] - b[TIME]).map((row) => [row[TIME], null, null, row[LEADER]]);
   const found = [];
   for (const [at, , term, leader] of [...earlier, ...witness.events]) {
     const last = found.at(-1);

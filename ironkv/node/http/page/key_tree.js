@@ -1,4 +1,4 @@
-// Tree of the keys that SCAN has returned so far, by the parts between colons.
+// Tree of the keys that SCAN has returned so far, by the parts between colons, or else by their leading words.
 
 import { keysAddress } from "/console/address.js";
 import { post } from "/console/api.js";
@@ -13,6 +13,8 @@ const VISITED_MAX = 200_000;
 const ROWS = 100;
 const DEPTH_MAX = 12;
 const NAMES_BYTES = 1 << 20;
+// Words with their separators, as in key_survey.py. The first part of a UUID is no word, even if it has only letters.
+const LEADING_WORDS = /^_?(?:(?![a-f]{8}-)[a-z]{1,40}[-_./]){1,8}/i;
 const order = new Intl.Collator("en", { numeric: true }).compare;
 
 export const JSON_TYPE = "ReJSON-RL";
@@ -29,14 +31,20 @@ class Folder {
     Object.assign(this, { prefix, keys, depth });
   }
 
+  // Return the prefix of the subfolder for a key, or "". A folder's name is never empty, so Django's ":1:a" is in ":1".
+  prefixOf(key) {
+    if (this.depth >= DEPTH_MAX) return "";
+    const upToColon = key.slice(0, key.indexOf(":", this.prefix.length + 1) + 1);
+    return upToColon || (this.depth === 0 && LEADING_WORDS.exec(key)?.[0]) || "";
+  }
+
   get children() {
     if (this.divided) return this.divided;
     const groups = new Map();
     const single = [];
     for (const key of this.keys) {
-      const end = this.depth < DEPTH_MAX ? key.indexOf(":", this.prefix.length) + 1 : 0;
-      const prefix = key.slice(0, end);
-      if (!end) single.push(key);
+      const prefix = this.prefixOf(key);
+      if (!prefix) single.push(key);
       else if (groups.has(prefix)) groups.get(prefix).push(key);
       else groups.set(prefix, [key]);
     }
@@ -110,7 +118,8 @@ export class KeyTree {
   select(key) {
     this.selected = key;
     for (let folder = this.keys.has(key) && this.root; folder instanceof Folder;) {
-      const next = folder.children.find((each) => each === key || (each instanceof Folder && key.startsWith(each.prefix)));
+      const prefix = folder.prefixOf(key);
+      const next = folder.children.find((each) => each === key || each.prefix === prefix);
       this.opened.set(folder.prefix, this.opened.get(folder.prefix) || ROWS);
       folder = next;
     }
