@@ -146,6 +146,16 @@ def test_a_removed_setting_is_ignored_with_a_warning(write: Write) -> None:
     assert load([], {"IRONKV_SERVER_ON_UNKNOWN_OUTCOME": "close"}).ignored == settings.ignored
 
 
+def test_stale_reads_become_the_default_with_a_warning(write: Write) -> None:
+    for settings in (
+        load([write('[raft]\nreads = "stale"\n')], {}),
+        load(["--raft.reads", "stale"], {}),
+        load([], {"IRONKV_RAFT_READS": "stale"}),
+    ):
+        assert (settings.raft.reads, settings.ignored) == ("auto", ("raft.reads=stale",))
+    assert load(["--raft.reads", "lease"], {}).ignored == ()
+
+
 def test_all_flags_are_applied() -> None:
     node = ["--cluster", "--node-id", "node2", "--data-dir", "d", "--log-level", "debug"]
     secret = {"IRONKV_CLUSTER_SECRET": "long enough for one"}
@@ -242,7 +252,7 @@ def test_values_of_another_type_are_converted(write: Write, key: str, toml: str,
         ),
         (
             '[raft]\nreads = "guess"',
-            'raft.reads = "guess" (node.toml): must be "auto", "lease", "read_index" or "stale"',
+            'raft.reads = "guess" (node.toml): must be "auto", "lease" or "read_index"',
         ),
         (
             '[server]\non_follower_write = "follow"',
@@ -480,8 +490,8 @@ def test_a_wrong_variable_is_refused(variable: str, text: str, message: str) -> 
         ("--prot 7", "--prot: no such flag; did you mean --port?"),
         ("--requirepas hidden", "--requirepas: no such flag; did you mean --requirepass?"),
         ("--requirepass=hidden words", "--requirepass: takes one value"),
-        ("--reads stale", "--reads: no such flag; did you mean --raft.reads?"),
-        ("--raft.raeds stale", "raft.raeds (--raft.raeds): no such setting; did you mean raft.reads?"),
+        ("--reads lease", "--reads: no such flag; did you mean --raft.reads?"),
+        ("--raft.raeds lease", "raft.raeds (--raft.raeds): no such setting; did you mean raft.reads?"),
         ("--maxmemory much", "--maxmemory: argument must be a memory value"),
         ("-x", "-x: no such flag; see --help"),
         ("a.conf --config b.toml", "only one settings file may be given; see --help"),

@@ -65,7 +65,7 @@ def refusal(text: str, *flags: str) -> str:
         ("port 0\ntls-port 7000", "server.port", 7000),
         ("port 0\nunixsocket s", "http.enabled", False),
         ("port 0", "http.port", 0),
-        ("raft.reads stale", "raft.reads", "stale"),
+        ("raft.reads lease", "raft.reads", "lease"),
     ],
 )
 def test_directives_are_applied(text: str, key: str, value: object) -> None:

@@ -57,7 +57,7 @@ def describe(parser: argparse.ArgumentParser) -> None:
         "cluster.enabled, it is a standalone durable server."
     )
     parser.epilog = (
-        "Every other directive of redis.conf is a flag, too, and so is every setting: `--raft.reads stale`. "
+        "Every other directive of redis.conf is a flag, too, and so is every setting: `--raft.priority 1`. "
         "Flags override the environment (IRONKV_SECTION_KEY), which overrides the file. "
         "`ironkv config print` with the same arguments shows the result."
     )

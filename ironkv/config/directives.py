@@ -2,7 +2,7 @@
 
 Each directive either becomes a setting, is ignored, or is refused. A directive is refused if it is unknown,
 or if ignoring it would change the node's safety or behaviour. Every setting of IronKV can also be given as a
-directive under its own name, as in `raft.reads stale` or `--http.port 0`.
+directive under its own name, as in `raft.priority 1` or `--http.port 0`.
 """
 
 from __future__ import annotations

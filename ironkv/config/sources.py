@@ -52,8 +52,11 @@ REDIS_DEFAULTS: Final = {"server.bind": "* -::*", "node.data_dir": "."}
 
 All other defaults are the same as with a TOML file.
 """
-REMOVED: Final = ("server.on_unknown_outcome",)
-"""Settings of earlier versions. They cause a warning instead of an error, so that an upgraded node starts."""
+REMOVED: Final = ("server.on_unknown_outcome", "raft.reads=stale")
+"""Settings, or single values of settings, that only earlier versions had.
+
+They cause a warning instead of an error, so that an upgraded node starts. The default applies instead.
+"""
 FILE_MAX: Final = 1 << 20
 """Maximum bytes of a settings file. The stock redis.conf has a tenth of that."""
 _SERVICE_LINK: Final = re.compile(
@@ -120,13 +123,15 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
 
 
 def _take_removed(tree: Tree) -> list[str]:
-    """Delete the `REMOVED` settings from `tree`, and return the names of those that it had."""
+    """Delete the `REMOVED` settings and values from `tree`, and return those that it had."""
     found = []
-    for key in REMOVED:
+    for removed in REMOVED:
+        key, _, value = removed.partition("=")
         section, _, name = key.partition(".")
         values = tree.get(section)
-        if isinstance(values, dict) and values.pop(name, None) is not None:
-            found.append(key)
+        if isinstance(values, dict) and name in values and value in ("", str(values[name]).strip().lower()):
+            del values[name]
+            found.append(removed)
     return found
 
 

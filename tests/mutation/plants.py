@@ -959,8 +959,8 @@ PLANTS: Final = (
     Plant(
         "a node that is no member serves local reads",
         "replication/group.py",
-        ' == "stale") and not self.address_book.is_removed:',
-        ' == "stale"):',
+        "if accepts_stale and not self.address_book.is_removed:",
+        "if accepts_stale:",
         ORDERS,
     ),
     # -- elections and promises

@@ -25,12 +25,12 @@ def forward(follower: VirtualNode, request: str) -> list[Reply]:
 
 
 def test_removed_node_rejects_local_reads(make_cluster: Maker) -> None:
-    cluster = make_cluster(reads="stale").boot()
+    cluster = make_cluster().boot()
     leader = cluster.elect()
     assert leader.client().ask("SET a 1") == [b"OK"]
     gone = cluster.followers()[0]
     cluster.advance(200)
-    assert gone.client().ask("GET a") == [b"1"]
+    assert gone.client().ask("READONLY", "GET a") == [b"OK", b"1"]
     order = leader.client().send(f"RAFT REMOVE {gone.id}")
     cluster.advance(200)
     assert order.take() == [b"OK"]

@@ -34,7 +34,7 @@ def test_leases_are_off_on_clocks_that_a_hypervisor_stops(
         file.write_text(f"{source}\n")
     monkeypatch.setattr(clock, "_SOURCE", file)
     assert mode_of("auto") == reads
-    assert [mode_of(each) for each in ("lease", "read_index", "stale")] == ["lease", "read_index", "stale"]
+    assert [mode_of(each) for each in ("lease", "read_index")] == ["lease", "read_index"]
 
 
 def test_steady_clock_does_not_go_back() -> None:

@@ -86,7 +86,7 @@ class MigrationReadGate(Gate, Observer):
             return ""
         if state.phase in (Phase.CONNECTING, Phase.TRANSFER) or self._transfer_begins():
             return COPYING
-        if client.readonly or self._group.read_mode == "stale":
+        if client.readonly:
             return ""
         if state.phase is Phase.STOPPED:
             return STOPPED

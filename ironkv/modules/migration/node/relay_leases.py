@@ -101,7 +101,7 @@ class RelayLeases(Feature):
         return self.server.writes.run(client, command, args)
 
     def _run_question(self, client: Client, command: Command, args: Args) -> bool:
-        """Run IRONKV RELAY once the state is current, whatever `raft.reads` allows. This is an `Executor`."""
+        """Run IRONKV RELAY once the state is current, even after READONLY. This is an `Executor`."""
         if client.pending or not self.server.reads.is_exact_for(client):
             return False
         client.answer(self.server.loop.call(client, command, args))

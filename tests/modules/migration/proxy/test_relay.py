@@ -294,7 +294,6 @@ def test_only_a_confirmed_leader_grants_leases(cluster: Cluster) -> None:
     assert lease_from(cluster.followers()[0])[0].startswith("-TRYAGAIN")
     deposed = cluster.leader()
     cluster.isolate(deposed.id)
-    deposed.server.group.read_mode = "stale"
     cluster.advance(deposed.driver.readable_until - cluster.now + 1)
     assert deposed.leading
     assert not lease_from(deposed)
