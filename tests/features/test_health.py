@@ -146,7 +146,7 @@ def test_a_node_that_stays_busy_gets_a_warning(
     assert found == ["node1 has used 85 %"] * warns
 
 
-def test_cpu_of_proxies_is_reported_beside_version_0_6(make_cluster: Maker) -> None:
+def test_cpu_of_proxies_is_reported_unless_they_are_silent(make_cluster: Maker) -> None:
     cluster = make_cluster(3).boot()
     leader = cluster.elect()
 
@@ -156,9 +156,7 @@ def test_cpu_of_proxies_is_reported_beside_version_0_6(make_cluster: Maker) -> N
     poll(leader, 1, "dead:1", ",log_failing=0,cpu=99,cpu_sustained=99")
     cluster.advance(3_000)
     poll(leader, 2, "busy:1", ",log_failing=0,cpu=93,cpu_sustained=88")
-    poll(leader, 3, "old:1")
     cluster.advance(200)
-    poll(cluster.followers()[0], 2, "busy:1")  # this is all that a node of 0.6.0 keeps of the report
     assert verdict(cluster, leader).for_metrics()["proxy_cpu_percent"] == {"busy:1": 93}
     (text,) = texts(cluster, leader, "cpu")
     assert text.startswith("the proxy busy:1 has used 88 % of a CPU core")

@@ -83,15 +83,6 @@ def test_without_a_limit_the_memory_of_the_proxy_is_still_bounded(cluster: Clust
     assert app.connection.closing
 
 
-def test_a_leader_that_reports_no_limit_leaves_the_old_default(proxy: VirtualProxy) -> None:
-    handlers = proxy.cluster.leader().server.loop.handlers
-    answer = handlers["IRONKV|LEADER"]
-    handlers["IRONKV|LEADER"] = lambda *args: answer(*args)[:8]  # as in version 0.6.0
-    proxy.cluster.advance(150)
-    assert proxy.proxy.shards.first.tracker.subscriber_limit == (32 * MEGABYTE, 0, 0)
-    assert proxy.client().ask("PING") == [b"PONG"]
-
-
 def test_the_limit_of_normal_clients_closes_one_that_does_not_read(
     proxy: VirtualProxy, app: Application
 ) -> None:

@@ -1,7 +1,4 @@
-"""Checks of CPU use. A node and a proxy each serve their clients on one core, which limits the throughput.
-
-Nodes and proxies of version 0.6.0 do not report their CPU use, and are left out.
-"""
+"""Checks of CPU use. A node and a proxy each serve their clients on one core, which limits throughput."""
 
 from __future__ import annotations
 

@@ -47,7 +47,7 @@ class ProxyStatus(NamedTuple):
     failure: str
     """Error of a failing DNS lookup or connection; empty if none fails, or if its target node is down."""
     cpu_percent: int | None
-    """Share of one core in the last seconds; None if the proxy is silent, or too old to report it."""
+    """Share of one core in the last seconds; None if the proxy is silent."""
     cpu_sustained_percent: int
     """Average share of one core in the last five minutes; 0 if it is not known."""
     subscribers_at_risk: int
@@ -75,13 +75,9 @@ def proxies_of(nodes: Sequence[NodeStatus]) -> list[ProxyStatus]:
     stopped = {each["id"] for each in reports if each["stopping"] == "1"}
     running = {node.id for node in nodes if node.is_loaded}
     reports.sort(key=lambda each: -float(each["silent_seconds"]))
-    # The newest report may have gone to a node of version 0.6.0, which drops the fields that are new since.
-    complete = {
-        each["id"]: each for each in reports if "cpu" in each and float(each["silent_seconds"]) < SILENT_S
-    }
     newest: dict[str, ProxyStatus] = {}
     for each in reports:
-        recent = complete.get(each["id"], {})
+        recent = each if float(each["silent_seconds"]) < SILENT_S else {}
         failed_node = each.get("failed_node", "")
         is_explained = failed_node and failed_node not in running
         newest[each["id"]] = ProxyStatus(
@@ -97,7 +93,7 @@ def proxies_of(nodes: Sequence[NodeStatus]) -> list[ProxyStatus]:
             int(each["abandoned_ago"]),
             each.get("log_failing") == "1",
             "" if is_explained else each.get("failure", ""),
-            int(recent["cpu"]) if recent else None,
+            int(recent["cpu"]) if "cpu" in recent else None,
             int(recent.get("cpu_sustained", 0)),
             int(recent.get("subscribers_at_risk", 0)),
             int(recent.get("waiting", 0)),

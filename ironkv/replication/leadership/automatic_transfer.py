@@ -275,7 +275,7 @@ class AutomaticTransfer:
         core = self._group.driver.core
         priority = int(message[1])
         applied = int(message[2])
-        is_fit = bool(message[3]) if len(message) > 3 else priority > 0
+        is_fit = bool(message[3])
         now = group.scheduler.monotonic_ms()
         sickness = self._sickness()
         progress = core.followers.get(peer)

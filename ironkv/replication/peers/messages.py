@@ -33,7 +33,7 @@ The messages are:
         OPEN     0                      Asks for a session.
         RESUME   remote, serial, ticket, user   Asks which requests of a request group have run.
         OFFER    priority, applied, is_fit   Whether the sender would lead (`automatic_transfer`).
-                 If `is_fit` is false, the priority is at most 0. Version 0.6.0 sends no `is_fit`.
+                 If `is_fit` is false, the priority is at most 0.
         FREE_MEMORY  applied, bytes, has_extra   The sender's free memory at entry `applied`, and whether a
                  snapshot or deleted data occupies memory that can be released
                  (`features.memory.free_memory`).

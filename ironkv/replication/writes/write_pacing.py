@@ -12,7 +12,7 @@ not fit on the disk. So the leader releases them in *portions* of about 1 MB, ol
 
 Pacing only delays writes. A portion is released at least every `WAIT_MAX_MS`, and no write is held for longer
 than `QUEUED_MAX_MS`. So if a snapshot is stuck, or the data really grows, writes are still rejected with
-MISCONF in the end. Nodes of version 0.6.0 neither send allowances nor obey them.
+MISCONF in the end.
 """
 
 from __future__ import annotations

@@ -174,11 +174,11 @@ class PublishedMessages(Struct, tag=15, array_like=True):
     """The (channel, message) pairs of PUBLISH commands, for the subscribers at other shards."""
 
     messages: list[tuple[bytes, bytes]]
-    origin: int = 0
-    """Random id of the sender's process. Version 0.6.0 sends neither this field nor the next ones."""
-    previous: int = 0
+    origin: int
+    """Random id of the sender's process."""
+    previous: int
     """Number of messages that this process has sent before."""
-    previous_age_ms: float = 0.0
+    previous_age_ms: float
     """Time since the last of those messages."""
 
 

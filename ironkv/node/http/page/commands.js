@@ -14,7 +14,6 @@ function summed(nodes) {
   const all = new Map();
   for (const { told } of nodes) {
     for (const [name, each] of Object.entries(told?.calls ?? {})) {
-      if (name.startsWith("ironkv|")) continue; // nodes of version 0.6.0 list the internal commands, too
       const sum = all.get(name) ?? { calls: 0, seconds: 0, failed: 0, rejected: 0, shared: 0, histograms: [] };
       for (const field of ["calls", "seconds", "failed", "rejected", "shared"]) sum[field] += each[field] ?? 0;
       sum.histograms.push(each.buckets);

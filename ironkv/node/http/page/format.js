@@ -10,7 +10,7 @@ export const short = (value) => compact.format(value);
 export const counted = (number, one, many = `${one}s`) => `${count(number)} ${number === 1 ? one : many}`;
 export const percent = (part) => `${rounded(100 * part)}%`;
 
-// Format a share of one CPU core. Nodes and proxies of version 0.6.0 report none.
+// Format a share of one CPU core. A silent proxy has none.
 export const cpu = (share) => (share === null || share === undefined ? NONE : `${share}%`);
 
 // Format the number of log entries that a node lacks.
