@@ -28,6 +28,8 @@ TOP_PAGES = {
 DESIGNS = "ironkv/modules/*/DESIGN.md"
 DOWNLOADS = (ROOT / "config", ROOT / "deploy")
 """Folders with files that an operator needs. The site contains those that a page links to."""
+NOT_SEARCHED = ("internals/", "decisions/", "reference/changelog.md")
+"""Paths in the site that its search leaves out, because they would hide the pages for users."""
 LINK = re.compile(r"```.*?```|\[((?:[^\[\]]|\[[^\[\]]*\])+)\]\((?!\w+:)([^)#\s]+)(#[^)\s]*)?\)", re.DOTALL)
 """A block of code, or a relative link with its text, path and anchor."""
 LIST_ITEM = re.compile(r"^```(?s:.*?)^```|^((?:\d+\.|-) .*\n)((?:\n*  .*\n)+)", re.MULTILINE)
@@ -66,7 +68,8 @@ def copy_page(source: Path, paths: dict[Path, str], folder: Path) -> None:
             return text
         return f"[{text}]({os.path.relpath(copy, page.parent)}{anchor})"
 
-    page.write_text(for_python_markdown(LINK.sub(adjust, source.read_text())))
+    front_matter = "---\nsearch:\n  exclude: true\n---\n\n" if paths[source].startswith(NOT_SEARCHED) else ""
+    page.write_text(front_matter + for_python_markdown(LINK.sub(adjust, source.read_text())))
 
 
 def for_python_markdown(text: str) -> str:
