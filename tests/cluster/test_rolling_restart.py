@@ -1,4 +1,4 @@
-"""The rolling restart procedure of docs/guides/upgrade.md, run verbatim under load."""
+"""The rolling restart and the upgrade of docs/guides/upgrade.md, run verbatim under load."""
 
 from __future__ import annotations
 
@@ -19,32 +19,39 @@ from tests.write_load import WriteLoad
 ROOT = Path(__file__).resolve().parents[2]
 SSH = """\
 #!{python}
-# Stands in for `ssh NODE systemctl restart ironkv@NODE`.
+# Stands in for `ssh NODE systemctl VERB ironkv@NODE`. Other commands are only recorded.
 import sys
 from pathlib import Path
 from ironkv.testing import surroundings, wait_for
 from ironkv.admin.local.nodes import Node, NodeFileSettings
 name, *command = sys.argv[1:]
-assert command == ["systemctl", "restart", f"ironkv@{{name}}"], command
 directory = Path({directory!r})
+with (directory / "commands").open("a") as record:
+    print(name, command[1], file=record)
+if command[0] != "systemctl":
+    sys.exit()
+assert command[2:] == [f"ironkv@{{name}}"], command
 settings = NodeFileSettings.read(directory / "config" / f"{{name}}.toml")
 node = Node(settings, directory, environment=surroundings())
-assert node.stop(), "it did not run"
-node.start()
-wait_for(lambda: (facts := node.facts()) is not None and facts.all["loading"] == "0", "it serves")
+if command[1] in ("stop", "restart"):
+    assert node.stop(), "it did not run"
+if command[1] in ("start", "restart"):
+    node.start()
+    wait_for(lambda: (facts := node.facts()) is not None and facts.all["loading"] == "0", "it serves")
 """
 
 
-def procedure() -> str:
+def procedure(heading: str) -> str:
     text = (ROOT / "docs" / "guides" / "upgrade.md").read_text()
-    (block,) = re.findall(r"## Rolling restart.*?```bash\n(.*?)```", text, re.DOTALL)
+    (block,) = re.findall(rf"## {heading}.*?```bash\n(.*?)```", text, re.DOTALL)
     return str(block)
 
 
-def restart_all(cluster: Cluster, programs: Path) -> None:
-    """Run the documented commands, with stand-ins for ssh and sleep."""
+def restart_all(cluster: Cluster, programs: Path, heading: str = "Rolling restart") -> None:
+    """Run the commands below a heading, with stand-ins for ssh, scp and sleep."""
     programs.mkdir()
     (programs / "ssh").write_text(SSH.format(python=sys.executable, directory=str(cluster.directory)))
+    (programs / "scp").write_text("#!/bin/sh\n")
     (programs / "sleep").write_text("#!/bin/sh\nexec /bin/sleep 0.1\n")
     for each in programs.iterdir():
         each.chmod(0o755)
@@ -55,7 +62,12 @@ def restart_all(cluster: Cluster, programs: Path) -> None:
         "IRONKV_ENDPOINTS": ",".join(node.address for node in cluster.nodes),
     }
     done = subprocess.run(
-        ["bash", "-euc", procedure()], env=environ, capture_output=True, text=True, check=False, timeout=300
+        ["bash", "-euc", procedure(heading)],
+        env=environ,
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=300,
     )
     assert done.returncode == 0, done.stdout + done.stderr
     assert all(node.process() not in (None, before[node.id]) for node in cluster.nodes), (
@@ -69,7 +81,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield running
 
 
-@pytest.mark.nightly  # the next test runs the same procedure in the default mode
+@pytest.mark.nightly  # the next test runs the upgrade's loop in the default mode
 def test_rolling_restart_loses_no_writes(cluster: Cluster, tmp_path: Path) -> None:
     with WriteLoad.on(cluster.nodes) as load:
         load.wait_acknowledged(200)
@@ -90,8 +102,14 @@ def test_clients_bound_to_one_node_see_no_errors(tmp_path: Path) -> None:
     with Cluster(parent=tmp_path, settings=settings) as cluster:
         with WriteLoad([node.connect for node in cluster.nodes]) as load:
             wait_for_each_writer(load)
-            restart_all(cluster, tmp_path / "programs")
+            leader = cluster.wait_for_leader()
+            restart_all(cluster, tmp_path / "programs", "Upgrade to a new version")
             wait_for_each_writer(load)
+        assert (cluster.directory / "commands").read_text().splitlines() == [
+            f"{node.id} {verb}"
+            for node in sorted(cluster.nodes, key=lambda node: node is leader)
+            for verb in ("stop", "install", "start")
+        ]
         replies = [error for error in load.errors if isinstance(error, ErrorReply)]
         assert [error for error in replies if error.code != "LOADING"] == []
         with cluster.connect_to_leader() as client:
