@@ -28,7 +28,7 @@ def main() -> int:
         parser.error(f"no application is named {unknown.pop()}")
     names = asked.names or (catalog.JOB_QUEUES if asked.outage else catalog.ALL)
     chosen = {name: catalog.ALL[name] for name in names}
-    if chosen.keys() - catalog.JOB_QUEUES.keys():
+    if chosen.keys() - catalog.JOB_QUEUES.keys() - catalog.FROM_GUIDES.keys():
         catalog.install()
     fork_server.install()
     if asked.outage:

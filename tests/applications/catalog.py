@@ -7,6 +7,7 @@ of the suite, because arq needs an older redis-py.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -49,7 +50,27 @@ JOB_QUEUES: Final = IN_SUITE | {
     ),
 }
 """Applications whose workers must survive an outage. The suite has their packages, too."""
-ALL: Final = JOB_QUEUES | {
+
+
+def code_of(page: str, heading: str) -> list[str]:
+    """Return the blocks of code below a heading of a page in docs/guides."""
+    text = (ROOT / "docs" / "guides" / page).read_text()
+    section = text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    return re.findall(r"^```\w+\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
+
+
+_OF_DJANGO: Final = code_of("django.md", "Cache and sessions") + code_of("django.md", "Locks and rate limits")
+FROM_GUIDES: Final = {
+    **{
+        f"{name}-guide": each._replace(environment={"SETTINGS": code_of("celery.md", name)[0]})
+        for name, each in IN_SUITE.items()
+    },
+    "Django-guide": Application((sys.executable, "django_site.py"), (), {"SETTINGS": "".join(_OF_DJANGO)}),
+}
+"""Applications with the settings of docs/guides/celery.md and docs/guides/django.md."""
+ALL: Final = {
+    **JOB_QUEUES,
+    **FROM_GUIDES,
     "Bull": Application(("node", "bull.cjs")),
     "arq": Application((OWN_PYTHON, "arq_jobs.py"), (OWN_PYTHON, "-m", "arq", "arq_jobs.WorkerSettings")),
     "Sidekiq": Application(("ruby", "sidekiq_jobs.rb"), ("sidekiq", "-r", "./sidekiq_jobs.rb")),

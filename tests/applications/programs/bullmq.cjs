@@ -5,13 +5,16 @@ const { logTrouble, produce, record, url } = require("./ledger.cjs");
 
 const prefix = process.env.REMEDY ? `{bull-${process.env.REMEDY}}` : "bull";
 const options = { connection: { url }, prefix };
-const queue = new Queue("work", options);
+// The code from the guide, if the campaign passes it, defines the options of the queue and the worker.
+const code = process.env.SETTINGS?.replace("redis://127.0.0.1:6379/0", url);
+const { queueOptions, workerOptions } = code ? new Function(`${code}; return { queueOptions, workerOptions };`)() : {};
+const queue = new Queue("work", queueOptions ?? options);
 const events = new QueueEvents("work", options);
 const work = async (job) => {
   await setTimeout(1000 * (process.env.JOB_S ?? 0));
   record(job.data.number);
 };
-const worker = new Worker("work", work, {
+const worker = new Worker("work", work, workerOptions ?? {
   connection: { url: process.env.WORKER_URL },
   prefix,
 });

@@ -4,6 +4,7 @@ import ledger
 from celery import Celery
 
 app = Celery("celery_jobs", broker=ledger.URL, backend=ledger.URL)
+app.config_from_object(ledger.SETTINGS)
 if ledger.HAS_REMEDY:
     app.conf.broker_transport_options = {"global_keyprefix": f"{{celery-{ledger.REMEDY}}}"}
     app.conf.result_backend_transport_options = {"global_keyprefix": f"{{celery-{ledger.REMEDY}}}"}

@@ -1,6 +1,7 @@
 """What the Python programs share with the campaign."""
 
 import os
+import re
 import sys
 import time
 from collections.abc import Iterator
@@ -10,6 +11,10 @@ URL = os.environ["URL"]
 REMEDY = os.environ.get("REMEDY", "")
 HAS_REMEDY = bool(REMEDY)
 JOB_S = float(os.environ.get("JOB_S", "0"))
+SETTINGS = {}
+"""Names that the code from a guide defines. Empty if the program runs with its library's defaults."""
+if code := os.environ.get("SETTINGS"):
+    exec(re.sub(r"redis://127.0.0.1:6379/\d", URL, code), SETTINGS)
 
 
 def numbers() -> Iterator[int]:

@@ -4,6 +4,6 @@ import ledger
 import redis
 from rq import Queue
 
-queue = Queue(connection=redis.from_url(ledger.URL))
+queue = ledger.SETTINGS["queue"] if ledger.SETTINGS else Queue(connection=redis.from_url(ledger.URL))
 for number in ledger.numbers():
-    queue.enqueue(ledger.record, number)
+    queue.enqueue(ledger.record, number, retry=ledger.SETTINGS.get("retry"))

@@ -1,0 +1,27 @@
+"""Django with the code of docs/guides/django.md: each job takes a lock, and counts in a session."""
+
+from importlib import import_module
+
+import django
+import ledger
+from django.conf import settings
+
+settings.configure(SECRET_KEY="x", **{name: ledger.SETTINGS[name] for name in ("CACHES", "SESSION_ENGINE")})
+django.setup()
+
+SessionStore = import_module(settings.SESSION_ENGINE).SessionStore
+first = SessionStore()
+first["jobs"] = 0
+first.create()
+
+
+def work():
+    session = SessionStore(first.session_key)
+    session["jobs"] += 1
+    session.save()
+    ledger.record(session["jobs"])
+
+
+for number in ledger.numbers():
+    assert ledger.SETTINGS["is_allowed"](number, per_minute=1)
+    ledger.SETTINGS["run_alone"]("job", work)

@@ -1,0 +1,79 @@
+"""What docs/guides/celery.md and django.md promise beyond a failover, which the campaign covers."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator, Mapping
+from functools import partial
+from pathlib import Path
+
+import pytest
+import redis
+
+from ironkv.testing import Cluster, Server, wait_for
+from tests.applications.campaign import wait_for_jobs
+from tests.applications.catalog import FROM_GUIDES, Application, code_of
+from tests.applications.running import Running
+from tests.programs import NODE
+
+pytestmark = [pytest.mark.system, pytest.mark.nightly]
+
+KEYS_OF_RUNNING_JOBS = {"BullMQ-guide": "bull:work:active", "Celery-guide": "unacked", "RQ-guide": "rq:wip:*"}
+ABANDONED_S = 95
+"""Seconds after which RQ regards the job of a silent worker as abandoned. BullMQ needs less."""
+
+
+@contextlib.contextmanager
+def started(
+    applications: Mapping[str, Application], port: int, directory: Path, interval_s: float
+) -> Iterator[list[Running]]:
+    """Run each application on a database of its own, and end with SIGKILL."""
+    NODE.require()
+    directory.mkdir()
+    with contextlib.ExitStack() as stack:
+        yield [
+            stack.enter_context(
+                contextlib.closing(Running(*each, f"redis://127.0.0.1:{port}/{db}", directory, interval_s))
+            )
+            for db, each in enumerate(applications.items())
+        ]
+
+
+def job_queues(job_s: int) -> dict[str, Application]:
+    """Return the job queues, of which Celery waits only 30 s for a dead worker."""
+    found = {}
+    for name in KEYS_OF_RUNNING_JOBS:
+        settings = FROM_GUIDES[name].environment["SETTINGS"].replace("3600", "30")
+        found[name] = FROM_GUIDES[name]._replace(environment={"SETTINGS": settings, "JOB_S": str(job_s)})
+    return found
+
+
+def test_a_job_survives_the_crash_of_its_worker(tmp_path: Path) -> None:
+    with Server(parent=tmp_path) as server:
+        with started(job_queues(job_s=170), server.port, tmp_path / "first", interval_s=3600):
+            for db, pattern in enumerate(KEYS_OF_RUNNING_JOBS.values()):
+                with redis.Redis(port=server.port, db=db, socket_timeout=None) as client:
+                    wait_for(partial(client.keys, pattern), f"{pattern} has the job", 120)
+        time.sleep(ABANDONED_S)
+        # The new producers submit another job with the number 1.
+        with started(job_queues(job_s=0), server.port, tmp_path / "second", interval_s=3600) as running:
+            for each in running:
+                wait_for(lambda each=each: each.done() == [1, 1], f"{each.name} has done both jobs", 120)
+
+
+def test_a_web_process_gets_an_exception_in_an_outage(tmp_path: Path) -> None:
+    """The exception ends each producer. Celery's producer gets the additional settings for web processes."""
+    of_celery = {"SETTINGS": "".join(code_of("celery.md", "Celery")), "JOB_S": "0.01"}
+    applications = FROM_GUIDES | {"Celery-guide": FROM_GUIDES["Celery-guide"]._replace(environment=of_celery)}
+    with (
+        Cluster(parent=tmp_path) as cluster,
+        started(applications, cluster.proxy().port, tmp_path / "logs", interval_s=3) as running,
+    ):
+        assert wait_for_jobs(running) == running
+        for node in cluster.nodes:
+            node.kill()
+        began = time.monotonic()
+        for each in running:
+            wait_for(lambda each=each: each.is_broken, f"{each.name} gives up", 30)
+            print(f"{each.name} has given up within {time.monotonic() - began:.0f} s")
