@@ -41,6 +41,7 @@ simulated:
     refusals    the check that only a request which has met two lost leaders is refused for that reason
     intruder    a user who may only read, and attacks the sessions of the proxy and the followers
     former_user  logs in with revoked passwords at nodes that are cut off, and must change no user
+    secret_replies  requests whose replies may hold a password, and must stay out of the journals
     source      the source of a migration
     caches      what clients have cached, and the check that it is not stale
     membership  operators that change the members, and nodes that ask to join

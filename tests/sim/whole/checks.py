@@ -16,6 +16,7 @@ Together with the modules of the clients, `membership` and `cycles`, the simulat
 - The proxy. Each write takes effect once and gets the reply of that execution, and BLPOP loses no element.
   UNKNOWN and closed connections are allowed only after a refused session or a failed effect, or if the seed
   has drawn a short timeout, a tiny limit for sessions, or clocks that are minutes apart.
+- Secrets. No journal holds the reply of an administrative command, and only that reply is withheld.
 - Members. An entry is committed on a majority of each set of voters that may be active at that time. Each
   committed configuration follows from the previous one. Nodes and snapshots use the members that the log
   has. OK means that the change has happened. A node that knows of its removal serves nothing.
@@ -30,6 +31,7 @@ from zlib import crc32
 
 from ironkv.errors import CommandError, FatalError, InvariantViolation, NotAvailable, OutOfSpace
 from ironkv.features.forwarding.forwarder import Forwarder
+from ironkv.features.forwarding.requests import ForwardedCommand
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import AppendReply, Entry, EntryKind, Message, Persist, TimeoutNow, Vote, VoteReply
 from ironkv.raft.voters import majority
@@ -48,6 +50,7 @@ from tests.sim.whole import membership
 from tests.sim.whole.history import History
 from tests.sim.whole.intruder import INTRUDER
 from tests.sim.whole.lmdb import Disk
+from tests.sim.whole.secret_replies import SECRET
 from tests.sim.whole.subscribers import Messages
 
 if TYPE_CHECKING:
@@ -220,7 +223,9 @@ class Checks:
     # -- promises: each must be true when it is sent
 
     def writes(self, computer: Computer, persist: Persist) -> None:
-        """Check that a journal write does not replace committed entries (J4)."""
+        """Check that a journal write does not replace committed entries (J4), and holds no secret."""
+        for entry in persist.entries:
+            must(not SECRET.search(entry.data), f"{computer.name} writes a secret in entry {entry.index}")
         if persist.entries and persist.reset is None:
             first = persist.entries[0].index
             for entry in persist.entries[: max(0, len(self.log) - first + 1)]:
@@ -388,7 +393,10 @@ class Checks:
 
         def watched(forwarded: Any, run: Any, kept: Any) -> None:
             self.cluster.tell(f"{computer.name} resumes {run.ticket}: {kept}")
-            is_whole = kept is not None and None not in kept
+            is_whole = kept is not None and all(
+                wire is not None or (isinstance(sent, ForwardedCommand) and sent.command.is_administrative)
+                for wire, sent in zip(kept, run.requests, strict=False)
+            )
             state = forwarder._group.keyspace
             known = None if run.ticket is None else state.tables.sessions.newest(run.ticket)
             is_old = known is not None and state.stamp_ms >= known.stamp_ms + KEPT_MS  # a clock was far ahead
