@@ -71,5 +71,5 @@ WITHOUT_SECRET: Final = frozenset(FAILED[: FAILED.index(11) + 1])
 """Seeds that failed before the nodes could have a cluster secret, and join with it."""
 WITHOUT_SLOWNESS: Final = frozenset(FAILED[: FAILED.index(604574647562) + 1])
 """Seeds that failed before the liveness phase had the faults of `slowness`."""
-WITHOUT_SECRET_REPLIES: Final = frozenset(FAILED[: FAILED.index(604574647562) + 1])
+WITHOUT_SECRET_REPLIES: Final = frozenset(FAILED[: FAILED.index(100021) + 1])
 """Seeds that failed before clients sent the requests of `secret_replies`."""
