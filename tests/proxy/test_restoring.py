@@ -171,17 +171,14 @@ def test_a_refusal_is_tried_again_within_the_timeout(cluster: Cluster, obstacle:
         successor.server.clients.open_gate(gate)
     admin.ask("CONFIG SET maxclients 100")
     cluster.advance(500)
-    if lasts_ms > 3000 and obstacle == "pause":  # the leader has given no reason, so this is an outage
-        assert (app.take(), app.is_closed) == ([], True)
-        assert proxy.client().ask("SELECT 1", "GET n") == [b"OK", None]
-        return
+    is_served = lasts_ms < 3000 or obstacle == "pause"  # a paused leader is slow, but refuses nothing
     [reply] = app.take()
-    if lasts_ms < 3000:
+    if is_served:
         assert reply == [1]
     else:
         assert reply.startswith("-EXECABORT")
         assert "the leader refuses the proxy" in reply
-    assert app.ask("GET n") == [b"1" if lasts_ms < 3000 else None]
+    assert app.ask("GET n") == [b"1" if is_served else None]
 
 
 @pytest.mark.parametrize("state", ["PING", "SUBSCRIBE news"])

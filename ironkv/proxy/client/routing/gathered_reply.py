@@ -17,23 +17,18 @@ from ironkv.state.commands.traits import OwnTrait
 
 JOINS_LISTS: Final = OwnTrait("joins_lists")
 """Whether each shard replies with a list, and the whole reply has the elements of all. Example: KEYS."""
+SKIPS_LOST_SHARDS: Final = OwnTrait("skips_lost_shards")
+"""Whether a request for all shards succeeds without the shards that are in an outage.
 
-_SKIP_LOST_SHARDS: Final = ("INFO", "SCRIPT|LOAD", "SCRIPT|EXISTS", "SCRIPT|KILL", "FUNCTION|KILL")
+Libraries load a script before they first take a lock, and that must not fail on a healthy shard. A shard that
+has missed the script replies NOSCRIPT later, as Redis does after a restart.
+"""
+
 _NULLS: Final = (b"$-1\r\n", b"_\r\n")
 _SUMMED_FIELD: Final = re.compile(
     rb"^(used_memory|used_memory_rss|used_memory_dataset|maxmemory):(\d+)", re.M
 )
 _DATABASE: Final = re.compile(rb"^db0:keys=(\d+),expires=(\d+)", re.M)
-
-
-def skips_lost_shards(args: Args) -> bool:
-    """Return whether a request for all shards succeeds without the shards that have no leader.
-
-    Libraries load a script before they first take a lock, and that must not fail on a healthy shard. A shard
-    that has missed the script replies NOSCRIPT later, as Redis does after a restart.
-    """
-    command = command_of(args)
-    return command is not None and command.name in _SKIP_LOST_SHARDS
 
 
 class GatheredReply:
@@ -68,8 +63,8 @@ class GatheredReply:
         errors = [wire for wire in self._wires if wire[0] == ERROR]
         # INFO describes the shards that answer. Only one shard runs the script that a KILL is meant for.
         one_is_enough = command.name == "INFO" or "allow_busy" in command.flags
-        if skips_lost_shards(self._args) and all(is_not_served(each) or is_unknown(each) for each in errors):
-            one_is_enough = True
+        if SKIPS_LOST_SHARDS in command.own_traits:
+            one_is_enough |= all(is_not_served(each) or is_unknown(each) for each in errors)
         if errors and not (one_is_enough and wires):
             return min(errors, key=_rank)
         match command.name:

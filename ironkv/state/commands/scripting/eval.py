@@ -320,7 +320,7 @@ LOAD <script>
     3,
     Route.WRITE,
     "noscript stale @scripting +heavy +runs_on_leader +adds_data +for_replicas +on_every_shard "
-    "+has_script_text",
+    "+skips_lost_shards +has_script_text",
 )
 def script_load(db: Database, args: Args, now_ms: int, context: Context) -> Reply:
     """SCRIPT LOAD script."""
@@ -336,7 +336,7 @@ def script_load(db: Database, args: Args, now_ms: int, context: Context) -> Repl
     return script.sha
 
 
-@command("SCRIPT|EXISTS", -3, Route.READ, "noscript @scripting +on_every_shard")
+@command("SCRIPT|EXISTS", -3, Route.READ, "noscript @scripting +on_every_shard +skips_lost_shards")
 def script_exists(db: Database, args: Args, now_ms: int) -> Reply:
     """SCRIPT EXISTS sha1 [sha1 ...]."""
     return [1 if sha.lower() in db.keyspace.tables.scripts.texts else 0 for sha in args[2:]]
