@@ -303,7 +303,7 @@ class Transactions(Feature):
         """End the queueing, and convert the queued commands into the list of parts that EXEC runs."""
         client.leave(TransactionQueue)
         if client.recorder is not None:
-            secret = {index for index, (each, _) in enumerate(queue.commands) if each.is_administrative}
+            secret = {index for index, (each, _) in enumerate(queue.commands) if each.may_reveal_secret}
             if secret:
                 client.recorder.withhold(client.pending, secret)
         server = self.server

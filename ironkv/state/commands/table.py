@@ -196,7 +196,7 @@ class Command(Traits):
         "flags",
         "handler",
         "has_one_key",
-        "is_administrative",
+        "may_reveal_secret",
         "is_checked",
         "is_simple",
         "key_bytes",
@@ -270,7 +270,7 @@ class Command(Traits):
         self.route = route
         self.flags = frozenset(word for word in words if word[0] not in "@+")
         """Flags of COMMAND INFO."""
-        self.is_administrative = "admin" in self.flags or self.wire_name in (b"ACL", b"CONFIG")
+        self.may_reveal_secret = "admin" in self.flags or name.startswith(("ACL|", "CONFIG|"))
         """Whether the reply may hold a secret, and so must stay out of the log (`state.machine.receipts`)."""
         self.adds_data |= "denyoom" in self.flags
         self.acl_categories = _categories(self.flags, {word[1:] for word in words if word[0] == "@"})

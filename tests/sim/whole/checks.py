@@ -394,7 +394,7 @@ class Checks:
         def watched(forwarded: Any, run: Any, kept: Any) -> None:
             self.cluster.tell(f"{computer.name} resumes {run.ticket}: {kept}")
             is_whole = kept is not None and all(
-                wire is not None or (isinstance(sent, ForwardedCommand) and sent.command.is_administrative)
+                wire is not None or (isinstance(sent, ForwardedCommand) and sent.command.may_reveal_secret)
                 for wire, sent in zip(kept, run.requests, strict=False)
             )
             state = forwarder._group.keyspace
