@@ -58,8 +58,7 @@ class ThawBudget:
         budget = max(min(budget, self._limits.maxmemory or budget), THAWED_MIN)
         # Freezing hundreds of megabytes at once would block the node, so the budget falls in steps.
         step = FROZEN_AT_ONCE_IF_SHORT if free < machine_memory.RESERVE else FROZEN_AT_ONCE
-        keyspace.thawed_max = max(budget, thawed - step)
-        keyspace.freeze_down_to(keyspace.thawed_max)
+        keyspace.limit_thawed(max(budget, thawed - step))
         self._measured_size = process_memory.own_bytes() if keyspace.thawed_max == budget else 0
 
     def freeze_all(self, done: Callable[[], None]) -> None:
