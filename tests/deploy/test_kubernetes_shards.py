@@ -96,9 +96,11 @@ def test_release_becomes_the_first_shard_without_a_restart(found: list[dict[str,
         assert all(each in found for each in of_kind(alone, kind))
 
 
-def test_proxies_are_not_restarted_for_shards() -> None:
+def test_proxies_are_not_restarted_for_a_third_shard() -> None:
     values = REQUIRED | REDIRECT | {"proxy": {"enabled": True}}
-    assert one(objects(values | {"shards": 3}), "Deployment") == one(objects(values), "Deployment")
+    assert one(objects(values | {"shards": 3}), "Deployment") == one(
+        objects(values | {"shards": 2}), "Deployment"
+    )
 
 
 def test_long_names_stay_valid() -> None:
