@@ -117,6 +117,9 @@ class Archives(Feature):
     def archived(self, client: Client, args: Args) -> Reply:
         """Record or return the state of the archive `name`. Changes are sent to all reachable nodes.
 
+        IRONKV ARCHIVED name [uploaded needed | FAILED reason | LOST reason | MAINTENANCE reason |
+        EVIDENCE [json] | SKIPS]
+
             IRONKV ARCHIVED name                   return [last uploaded index or 0, ancestry as JSON]
             IRONKV ARCHIVED name uploaded needed   set the last uploaded index, and the oldest index to keep
             IRONKV ARCHIVED name FAILED reason     record why uploads fail
