@@ -19,6 +19,11 @@ class ResendTimer:
         self._is_measuring = False
         """Whether the message was sent only once, and nothing has arrived since."""
 
+    def set_limit(self, longest_ms: float) -> None:
+        """Change the longest wait. A lower limit also shortens the running wait."""
+        self._longest_ms = longest_ms
+        self.wait_ms = min(self.wait_ms, longest_ms)
+
     def is_due(self, now: float) -> bool:
         return now - self._since >= self.wait_ms
 

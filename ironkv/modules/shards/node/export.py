@@ -61,7 +61,9 @@ log = logging.getLogger(__name__)
 RESEND_MS: Final = 100.0
 """Minimum time without an acknowledgement after which a part is sent again."""
 RESEND_MAX_MS: Final = 5_000.0
-"""Limit for that time, which grows if the link or the target's disks are slow."""
+"""Limit for that time while the target is silent or refuses the part, so that the move resumes soon."""
+SLOW_LINK_FACTOR: Final = 24
+"""Factor for that limit otherwise. The part is then probably on a slow link, which copies would flood."""
 LEFT_KEYS: Final = 400
 """The slots are frozen once at most this many changed keys remain to be copied."""
 LEFT_BYTES: Final = 4 << 20
@@ -371,6 +373,8 @@ class Export(Observer):
     def _await_ack(self, transfer: _SlotTransfer, leader: ShardMember | None) -> None:
         """Send the unacknowledged part again if that is due. Give up if clients wait for a refused part."""
         now = self._group.scheduler.monotonic_ms()
+        may_be_underway = not transfer.obstacle and self._directory.fresh(transfer.move.target) is not None
+        transfer.timer.set_limit(RESEND_MAX_MS * (SLOW_LINK_FACTOR if may_be_underway else 1))
         is_refused = transfer.obstacle and now >= transfer.taken_at_ms + REFUSED_MAX_MS
         if is_refused and self._own.sharding.is_frozen and not self._needs_restart:
             self._fail(transfer, transfer.obstacle)
@@ -385,6 +389,7 @@ class Export(Observer):
         The target reports its free memory, feature level and clock only in its reply to a part. Without these
         probes, the source would never notice that the reason for waiting has gone.
         """
+        transfer.timer.set_limit(RESEND_MAX_MS)
         if transfer.timer.is_due(self._group.scheduler.monotonic_ms()):
             self._send(transfer, transfer.opening, leader)
 
