@@ -141,6 +141,7 @@ def test_old_snapshot_does_not_keep_an_empty_node_at_its_quota(
     write_and_save(cluster, node)
     if is_backed_up:
         node.persistence.backup()
+        node.client().call(b"IRONKV", b"RECORDS", b"%d" % node.persistence.snapshots.manifests[-1].index, b"")
     disk = node.persistence.disk
     monkeypatch.setattr(disk.space, "_quota", disk.usage.journal_used + disk.usage.snapshots_used - 100_000)
     cluster.advance(1_500)

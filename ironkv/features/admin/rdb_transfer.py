@@ -116,10 +116,14 @@ class RdbTransfer:
         self._work = iter(())  # unfinished work refers back to this transfer, and would keep it for good
 
     def _keep_alive(self) -> None:
-        if (self._writer is None or self._is_counting) and not self._ended:
+        if self._ended:
+            return
+        if self._manifest is not None:
+            self._group.persistence.keep_backup(self._manifest.index)
+        if self._writer is None or self._is_counting:
             self._send(b"\n")
             self._client.flush()
-            self._scheduler.call_later(KEEPALIVE_S, self._keep_alive)
+        self._scheduler.call_later(KEEPALIVE_S, self._keep_alive)
 
     def _confirmed(self, is_current: bool) -> None:
         if not is_current:

@@ -30,6 +30,9 @@ class Snapshots(Feature):
         self._comparison = comparison
         self._lineage = lineage
         self._last_backup = last_backup
+        self._readers: dict[Client, int] = {}
+        """Clients that are in the middle of a backup, each with the index of its snapshot."""
+        self.group.cron.every(1.0, self._keep_backups)
 
     @serves("SAVE")
     def save(self, client: Client, args: Args) -> Reply:
@@ -103,14 +106,25 @@ class Snapshots(Feature):
         reply. An empty reply marks the end.
         """
         future = ReplyFuture()
+        index = integer(args[2])
+        self._readers[client] = index
 
         def read(reply: Reply) -> None:
+            if reply == [] or isinstance(reply, CommandError):
+                self._readers.pop(client, None)
             future.resolve(reply)
             if reply == []:
                 self._last_backup.note()
 
-        self.group.persistence.backup_records(integer(args[2]), args[3]).then(read)
+        self.group.persistence.backup_records(index, args[3]).then(read)
         return future
+
+    def _keep_backups(self) -> None:
+        for client, index in list(self._readers.items()):
+            if client.lost:
+                del self._readers[client]
+            else:
+                self.group.persistence.keep_backup(index)
 
     @reports("persistence")
     def _persistence(self) -> Fields:

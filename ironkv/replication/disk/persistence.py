@@ -405,6 +405,15 @@ class Persistence:
         self.save().then(saved)
         return future
 
+    def keep_backup(self, index: int) -> None:
+        """Keep the snapshot that `backup` has taken. Call this periodically while its reader is connected.
+
+        A slow link may need any time for one page. But if the disk is short of space, only a read keeps the
+        snapshot, so that a reader which hangs cannot stop the writes.
+        """
+        if not self.disk.wants_snapshot:
+            self._sending.renew_pin(index)
+
     def backup_records(self, index: int, after: bytes) -> ReplyFuture:
         """Read the next page of the snapshot at entry `index`, which `backup` has taken.
 

@@ -10,6 +10,7 @@ import pytest
 
 from ironkv.state.rdb import file
 from ironkv.state.rdb.values import encode
+from ironkv.storage.snapshots import transfer
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 from tests.state.rdb.keys import making
 
@@ -88,6 +89,48 @@ def test_the_file_has_the_state_of_one_moment(make_cluster: Maker) -> None:
     cluster.advance(1_000)
     found, _ = _read(client)
     assert found[0, b"a"] == found[0, b"b"]
+
+
+def test_slow_reader_gets_the_whole_file(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transfer, "TIMEOUT_MS", 2_000)
+    cluster = make_cluster(1).boot()
+    leader = cluster.elect()
+    chance = Random(0)
+    leader.client().ask(*(f"SET key{number} {chance.randbytes(100_000).hex()}" for number in range(20)))
+    client = leader.client()
+    client.ask(*ANNOUNCED)
+    client.transport.stuck = True
+    client.send("SYNC")
+    cluster.advance(4_000)
+    assert not client.transport.closed
+    client.transport.stuck = False
+    client.transport.drain()
+    cluster.advance(1_000)
+    assert len(_read(client)[0]) == 20
+
+
+@pytest.mark.parametrize("end", ["last page", "disconnect"])
+def test_backup_keeps_its_snapshot_while_the_reader_needs_it(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, end: str
+) -> None:
+    monkeypatch.setattr(transfer, "TIMEOUT_MS", 2_000)
+    cluster = make_cluster(1).boot()
+    leader = cluster.elect()
+    client = leader.client()
+    client.ask("SET a 1", "IRONKV BACKUP")
+    cluster.advance(200)
+    client.take()
+    index = b"%d" % leader.persistence.snapshots.manifests[0].index
+    page = client.call(b"IRONKV", b"RECORDS", index, b"")
+    client.ask("SET a 2", "BGSAVE")
+    cluster.advance(4_000)
+    assert len(leader.persistence.snapshots.manifests) == 2
+    if end == "last page":
+        assert client.call(b"IRONKV", b"RECORDS", index, page[-2]) == []
+    else:
+        client.vanish()
+    cluster.advance(4_000)
+    assert len(leader.persistence.snapshots.manifests) == 1
 
 
 def test_large_values_are_encoded_in_a_thread(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> None:
