@@ -143,9 +143,9 @@ def test_only_the_needed_objects_are_downloaded(shop: Shop, monkeypatch: pytest.
     names: list[str] = []
     get = Bucket.get
 
-    def recording_get(bucket: Bucket, name: str, size: int = 0) -> bytes:
+    def recording_get(bucket: Bucket, name: str) -> bytes:
         names.append(name)
-        return get(bucket, name, size)
+        return get(bucket, name)
 
     monkeypatch.setattr(Bucket, "get", recording_get)
     assert ironkv("dump", shop.url, "--log", "--from", time, "--to", index).out.startswith(middle)

@@ -10,8 +10,10 @@ import signal
 import sys
 import tempfile
 import threading
+import time
 from collections.abc import Iterator
-from contextlib import closing, nullcontext
+from contextlib import closing, nullcontext, suppress
+from datetime import timedelta
 from pathlib import Path
 from typing import IO, Any
 
@@ -595,6 +597,42 @@ def test_large_object_is_one_plain_request(
         threading.Thread(target=server.handle_request, daemon=True).start()
         Bucket(f"{scheme}://bucket/prefix").put("name", bytes(9 << 20))
     assert seen == [("/bucket/prefix/name", 9 << 20, (None, None))]
+
+
+@pytest.mark.system
+def test_objects_get_through_a_slow_link(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Slow(http.server.BaseHTTPRequestHandler):
+        def do_PUT(self) -> None:
+            self.rfile.read(int(self.headers["Content-Length"]))
+            time.sleep(0.3)
+            with suppress(OSError):  # the client has given up
+                self.wfile.write(b'HTTP/1.0 200 OK\r\nETag: "1"\r\nContent-Length: 0\r\n\r\n')
+
+        def do_GET(self) -> None:
+            self.wfile.write(b"HTTP/1.0 200 OK\r\nContent-Length: 4\r\n\r\n")
+            for _ in range(4):
+                time.sleep(0.1)
+                self.wfile.write(b"x")
+
+    monkeypatch.setattr("ironkv.modules.archive.store.bucket.SMALL_TIMEOUT", timedelta(seconds=0.2))
+    monkeypatch.setitem(RETRIES, "max_retries", 0)
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Slow) as server:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.server_port}")
+        monkeypatch.setenv("AWS_ACCESS_KEY_ID", "name")
+        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        try:
+            bucket = Bucket("s3://bucket/prefix")
+            failures = 0
+            while failures < 8:
+                with suppress(Unavailable):
+                    bucket.put("name", bytes(100_000))
+                    break
+                failures += 1
+            assert 0 < failures < 8
+            assert bucket.get("name") == b"xxxx"
+        finally:
+            server.shutdown()
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems do not keep them in files")

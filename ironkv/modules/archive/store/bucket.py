@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import os
 import re
+import time
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
@@ -21,10 +23,14 @@ from ironkv.modules.archive.store.encryption import optional
 from ironkv.storage.flush import flush, sync_directory
 
 ENDPOINTS: Final = ("AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AZURE_STORAGE_ENDPOINT")
+SILENCE_TIMEOUT: Final = timedelta(seconds=20)
+"""Time without any data after which a download fails. A download that makes progress may take any time."""
 SMALL_BYTES: Final = 1 << 20
 SMALL_TIMEOUT: Final = timedelta(seconds=20)
-"""Timeout of a request of up to `SMALL_BYTES`, so that a store which hangs is noticed soon."""
+"""First timeout of an upload of up to `SMALL_BYTES`, so that a store which hangs is noticed soon."""
 LARGE_TIMEOUT: Final = timedelta(minutes=10)
+SLOWEST_BYTES_PER_S: Final = 1_000
+"""Throughput at which the timeout of an upload stops growing."""
 CONNECT_TIMEOUT: Final = timedelta(seconds=15)
 """Timeout for a new connection. It includes the DNS lookup, which takes 5 s for each silent name server."""
 RETRIES: Final = {
@@ -63,20 +69,24 @@ class Bucket:
         self.url = normalized(url)
         self._creates = create
         self._library = optional("obstore")
-        stores = optional("obstore.store")
+        self._stores = optional("obstore.store")
+        self._uploaders: dict[timedelta, Any] = {}
+        """Stores for uploads, by their timeout, which obstore cannot set for a single request."""
+        self._timeouts: Counter[int] = Counter()
+        """Number of uploads that have timed out, by the bit length of their size."""
         self._directory = Path(unquote(self.url.removeprefix("file://"))) if url.startswith("file:") else None
         with self._explained(""):
             if self._directory is None:
-                self._small, self._large = (
-                    stores.from_url(self.url, client_options=_options(timeout), retry_config=RETRIES)
-                    for timeout in (SMALL_TIMEOUT, LARGE_TIMEOUT)
-                )
+                self._store = self._connect(timeout=timedelta(days=1), read_timeout=SILENCE_TIMEOUT)
                 return
             if create and not self._directory.exists():
                 self._directory.mkdir(parents=True, exist_ok=True)
                 sync_directory(self._directory.parent)
             self._directory.stat()
-            self._small = self._large = stores.LocalStore(self._directory)
+            self._store = self._stores.LocalStore(self._directory)
+
+    def _connect(self, **timeouts: timedelta) -> Any:
+        return self._stores.from_url(self.url, client_options=_options() | timeouts, retry_config=RETRIES)
 
     def where(self, name: str) -> str:
         """Return the URL of an object, for messages."""
@@ -102,14 +112,14 @@ class Bucket:
         """Return the sizes of all objects in bytes."""
         with self._explained(""):
             if self._directory is None:
-                found = self._library.list(self._small).collect()
+                found = self._library.list(self._store).collect()
             elif self._creates and not self._directory.exists():  # it was deleted, and `put` makes it again
                 found = []
             else:  # it may be a mount point, whose lost+found only root can read
                 found = []
                 for each in self._directory.iterdir():
                     if each.name != "lost+found" and each.is_dir():
-                        found += self._library.list(self._small, each.name).collect()
+                        found += self._library.list(self._store, each.name).collect()
                     elif each.is_file() and "#" not in each.name:  # obstore's name for an unfinished file
                         found.append({"path": each.name, "size": each.stat().st_size})
             return {each["path"]: each["size"] for each in found}
@@ -121,18 +131,17 @@ class Bucket:
     def modified_ms(self) -> dict[str, int]:
         """Return the Unix time at which each object was written, by the clock of the object store."""
         with self._explained(""):
-            found = self._library.list(self._small).collect()
+            found = self._library.list(self._store).collect()
         return {each["path"]: int(each["last_modified"].timestamp() * 1000) for each in found}
 
-    def get(self, name: str, size: int = 0) -> bytes:
-        """Return an object. `size` is its expected size, which decides how long that may take."""
+    def get(self, name: str) -> bytes:
         with self._explained(name):
-            return bytes(self._library.get(self._store_for(size), name).bytes())
+            return bytes(self._library.get(self._store, name).bytes())
 
     def put(self, name: str, data: bytes) -> None:
         """Store an object atomically and durably."""
-        with self._explained(name):
-            self._library.put(self._store_for(len(data)), name, data, use_multipart=False)
+        with self._explained(name), self._uploading(len(data)) as store:
+            self._library.put(store, name, data, use_multipart=False)
             self._flush(name)
 
     def create(self, name: str, data: bytes) -> None:
@@ -143,7 +152,7 @@ class Bucket:
         """
         try:
             with self._explained(name), suppress(NotImplementedError):  # AWS_CONDITIONAL_PUT=disabled
-                self._library.put(self._small, name, data, mode="create", use_multipart=False)
+                self._library.put(self._store, name, data, mode="create", use_multipart=False)
                 self._flush(name)
         except BucketError as error:
             if not _find_refusal_of_conditions(str(error)):
@@ -160,10 +169,32 @@ class Bucket:
 
     def delete(self, name: str) -> None:
         with suppress(Missing), self._explained(name):
-            self._library.delete(self._small, name)
+            self._library.delete(self._store, name)
 
-    def _store_for(self, size: int) -> Any:
-        return self._small if size <= SMALL_BYTES else self._large
+    @contextmanager
+    def _uploading(self, size: int) -> Iterator[Any]:
+        """Yield the store for an upload of `size` bytes.
+
+        obstore does not show the progress of an upload. So after each timeout, uploads of a similar size get
+        twice the time, until one of them is fast again.
+        """
+        if self._directory is not None:
+            yield self._store
+            return
+        size_class = size.bit_length()
+        first = SMALL_TIMEOUT if size <= SMALL_BYTES else LARGE_TIMEOUT
+        timeout = first * 2 ** self._timeouts[size_class]
+        if timeout not in self._uploaders:
+            self._uploaders[timeout] = self._connect(timeout=timeout)
+        began_s = time.monotonic()
+        try:
+            yield self._uploaders[timeout]
+        except self._library.exceptions.BaseError:
+            if timeout.total_seconds() <= min(time.monotonic() - began_s, size / SLOWEST_BYTES_PER_S):
+                self._timeouts[size_class] += 1
+            raise
+        if time.monotonic() - began_s < first.total_seconds() / 2:
+            self._timeouts[size_class] = 0
 
 
 def _for_display(reason: str) -> str:
@@ -179,9 +210,9 @@ def _for_display(reason: str) -> str:
     return text + ": ".join(re.findall(r"<(?:Code|Message)>([^<]*)", document))
 
 
-def _options(timeout: timedelta) -> dict[str, Any]:
+def _options() -> dict[str, Any]:
     """Return the options of the HTTP client. An endpoint that the operator wrote with http:// is allowed."""
     endpoints = [os.environ.get(name, "") for name in ENDPOINTS]
-    return {"timeout": timeout, "connect_timeout": CONNECT_TIMEOUT} | (
+    return {"connect_timeout": CONNECT_TIMEOUT} | (
         {"allow_http": True} if any(e.startswith("http://") for e in endpoints) else {}
     )

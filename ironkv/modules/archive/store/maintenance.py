@@ -38,7 +38,7 @@ RETRY_S: Final = 1.0
 COMPLAIN_EVERY: Final = 30
 """Failed attempts between two lines in the log."""
 HUNG_S: Final = 900.0
-"""Seconds without progress after which the tasks count as hanging. Every request has a shorter timeout."""
+"""Seconds without progress after which the tasks count as hanging."""
 MINUTE_MS: Final = 60_000
 HOUR_MS: Final = 60 * MINUTE_MS
 DAY_MS: Final = 24 * HOUR_MS

@@ -352,8 +352,8 @@ class Archive:
 
     # -- checking, which needs no key
 
-    def _frames(self, name: str, size: int) -> list[Frame]:
-        data = memoryview(self.bucket.get(name, size))
+    def _frames(self, name: str) -> list[Frame]:
+        data = memoryview(self.bucket.get(name))
         where = self.bucket.where(name)
         if data[: len(MAGIC)] != MAGIC:
             raise _unusable(f"{where} is corrupt, or is not an object of an IronKV archive")
@@ -380,7 +380,7 @@ class Archive:
 
     def segment_frames(self, segment: Segment) -> list[Frame]:
         """Return the frames of a segment, after checking that they hold the entries that its name says."""
-        frames = self._frames(segment.name, segment.size)
+        frames = self._frames(segment.name)
         reached = segment.first - 1
         for frame in frames:
             if isinstance(frame.place, str) or frame.place[0] > reached + 1:
@@ -398,7 +398,7 @@ class Archive:
 
     def part_frame(self, snapshot: Snapshot, number: int) -> Frame:
         name = snapshot.part(number)
-        frames = self._frames(name, snapshot.sizes[number])
+        frames = self._frames(name)
         if [frame.place for frame in frames] != [name]:
             raise _unusable(
                 f"{self.bucket.where(name)} does not match its name: it contains {_shown(frames[-1])}. This "
