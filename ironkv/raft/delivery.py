@@ -12,12 +12,11 @@ followers together are not a majority.
     is alive, but its replies are outstanding       yes: it is busy, or the entry is still on a slow link
       the same, but its connection keeps breaking   only for `STORE_MS`: each break loses the entry in transit
     answers heartbeats, but stores nothing          only for `STORE_MS`
-      the same, but the leader's disk is slow too   longer, by twice the leader's slowest write
+      the same, but the leader's disk is slow too   longer, by several times the leader's slowest write
     shows no sign of life                           only for `AWAY_TIMEOUTS` election timeouts
     has a connection that carries no data           no, until `DEAD_LINK_MS` after that was detected
 
-If all disks are slow, no other leader could do better. A follower may need two writes to store an entry,
-because it must first finish the write that is running when the entry arrives.
+If all disks are slow, no other leader could do better.
 
 Stepping down is always safe, so no safety guarantee depends on these rules.
 """
@@ -37,6 +36,12 @@ STORE_MS: Final = 8_000.0
 """Time in ms for which a follower may store nothing although entries are waiting for it."""
 WRITTEN_PER_MS: Final = 16 << 10
 """Bytes per ms that a slow but healthy disk writes. A large write gets extra time at this throughput."""
+SAME_DISK_RATIO: Final = 6
+"""Factor by which the times for storing an entry may differ between two nodes whose disks are equally slow.
+
+Most journal writes take one fsync. But a checkpoint takes up to four, each node makes its checkpoints at
+other moments, and the entry may have to wait for a write that is already running.
+"""
 DEAD_LINK_MS: Final = 6_000.0
 """Time in ms for which a follower counts as unreachable after its connection was found to carry no data.
 
@@ -143,4 +148,4 @@ class DeliveryWatch:
         wait.own_write_ms = max(wait.own_write_ms, own_write_ms)
         if wait.breaks > BREAKS_MAX:
             return wait.waited_ms
-        return wait.waited_ms - 2 * wait.own_write_ms
+        return wait.waited_ms - SAME_DISK_RATIO * wait.own_write_ms

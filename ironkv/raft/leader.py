@@ -20,7 +20,7 @@ from typing import Final
 from ironkv.errors import DamagedEntry
 from ironkv.raft.config import NoSuccessor, Overloaded, RaftConfig, Transferring
 from ironkv.raft.configuration import ChangeLater, ChangeRefused, Configuration, Members
-from ironkv.raft.delivery import AWAY_TIMEOUTS, STORE_MS, DeliveryWatch
+from ironkv.raft.delivery import AWAY_TIMEOUTS, SAME_DISK_RATIO, STORE_MS, DeliveryWatch
 from ironkv.raft.log import ENTRY_OVERHEAD, Log, size_of
 from ironkv.raft.messages import (
     BATCH,
@@ -550,13 +550,13 @@ class Leader:
         return self.followers[peer].match == self._log.last_index
 
     def has_faster_disk(self, peer: str, own_write_ms: float) -> bool:
-        """Return whether the follower has stored the whole log in half the time of this node's running write.
+        """Return whether the follower has stored the whole log much faster than this node's running write.
 
         If the running write holds only a commit index, the follower had nothing to store, and its disk may
         be just as slow.
         """
         is_ahead = self.has_all(peer) and self._log.durable < self._log.last_index
-        return is_ahead and 2 * self.delivery.store_ms(peer) < own_write_ms
+        return is_ahead and SAME_DISK_RATIO * self.delivery.store_ms(peer) < own_write_ms
 
     def abort_transfer(self, now: float) -> None:
         """Abort the leadership transfer, if there is one, and continue as leader.

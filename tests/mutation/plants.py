@@ -1050,14 +1050,14 @@ PLANTS: Final = (
     Plant(
         "a leader steps down although its own disk is just as slow",
         "raft/delivery.py",
-        "return wait.waited_ms - 2 * wait.own_write_ms",
+        "return wait.waited_ms - SAME_DISK_RATIO * wait.own_write_ms",
         "return wait.waited_ms",
         SLOW_DISKS,
     ),
     Plant(
         "a slow leader hands over to a follower that is just as slow",
         "raft/leader.py",
-        "return is_ahead and 2 * self.delivery.store_ms(peer) < own_write_ms",
+        "return is_ahead and SAME_DISK_RATIO * self.delivery.store_ms(peer) < own_write_ms",
         "return self.has_all(peer)",
         SLOW_DISKS,
     ),

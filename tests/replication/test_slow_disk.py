@@ -134,7 +134,7 @@ def test_a_leader_stays_while_all_disks_are_slow(
     assert "is slow: a write takes" in caplog.text
 
 
-@pytest.mark.parametrize(("follower_ms", "stays"), [(0, False), (1_000, False), (2_900, True)])
+@pytest.mark.parametrize(("follower_ms", "stays"), [(0, False), (400, False), (2_900, True)])
 def test_a_slow_leader_hands_over_only_to_a_much_faster_follower(
     cluster: Cluster, leader: VirtualNode, follower_ms: int, stays: bool
 ) -> None:
@@ -144,10 +144,23 @@ def test_a_slow_leader_hands_over_only_to_a_much_faster_follower(
     assert (cluster.leader() is leader) is stays
 
 
+@pytest.mark.parametrize("is_on_leader", [True, False])
+def test_a_checkpoint_on_equally_slow_disks_causes_no_election(
+    cluster: Cluster, leader: VirtualNode, is_on_leader: bool
+) -> None:
+    """A checkpoint takes four fsyncs, and an ordinary write takes one."""
+    term = leader.core.term
+    slow_down(cluster, lambda node: 20_000 if (node is leader) is is_on_leader else 5_000)
+    client = leader.client().send("SET k v")
+    cluster.advance(21_000)
+    assert (leader.leading, leader.core.term) == (True, term)
+    assert client.take() == [b"OK"]
+
+
 def test_a_leader_whose_disk_hangs_hands_over_to_a_slow_follower(
     cluster: Cluster, leader: VirtualNode
 ) -> None:
-    slow_down(cluster, lambda node: 1e9 if node is leader else 2_900)
+    slow_down(cluster, lambda node: 1e9 if node is leader else 1_500)
     leader.client().send("SET k v")
     cluster.advance(16_000)
     assert cluster.leader() is not leader
