@@ -147,6 +147,7 @@ class PeerEvents(LinkEvents):
             return
         group.scheduler.guard(lambda: group.driver.on_link_change(peer, up))
         if up:
+            group.persistence.on_connect(peer)
             group.scheduler.guard(group.events.peer_connected, peer)
         else:
             group.membership.on_peer_lost(peer)

@@ -304,6 +304,19 @@ def test_another_leader_continues_the_transfer_of_the_same_snapshot(pair: Pair) 
     assert pair.down.sent[-1][2] != b"", "not from the beginning"
 
 
+def test_the_first_offer_after_a_reconnect_repeats_the_fetch(pair: Pair) -> None:
+    """Otherwise a link that breaks every few seconds would be idle for most of the time."""
+    manifest = pair.leader.snapshots.newest
+    assert manifest is not None
+    pair.down.now = 10_000
+    for _ in range(5):
+        pair.down.sent.clear()
+        pair.receiving.on_connect("l")
+        pair.at_follower([OFFER, manifest.index, manifest.packed()])
+        assert [part[0] for part in pair.down.sent] == [FETCH]
+        pair.down.now += 3_000
+
+
 def test_fetch_after_an_unknown_record_returns_the_next_ones(pair: Pair) -> None:
     manifest = pair.leader.snapshots.newest
     assert manifest is not None

@@ -507,6 +507,9 @@ class Persistence:
 
     # -- snapshots between nodes
 
+    def on_connect(self, peer: str) -> None:
+        self._receiving.on_connect(peer)
+
     def on_snapshot_part(self, peer: str, content: list[object]) -> None:
         """Handle a message of a snapshot transfer from a peer. Raises Damaged if it is invalid."""
         match content:

@@ -15,8 +15,9 @@ resume after a broken connection. These are the messages:
                                                      follower has all entries (`state_refetch`)
 
 A fetch or a part of its answer may be lost. But a fetch that is repeated too early makes a slow link carry
-the same records twice. So the follower repeats a fetch only when an offer arrives after a time without
-records. Offers use the same connection, and cannot overtake records that are still on their way.
+the same records twice. So the follower repeats a fetch only when an offer arrives after a reconnect, or
+after a time without records. Offers use the same connection, and cannot overtake records that are still on
+their way.
 
 The follower stores the records in its own snapshot store without a manifest (S3 in `store`), so a crash
 during the transfer leaves nothing to repair. When all records have arrived, the follower verifies the digest,
@@ -378,6 +379,11 @@ class SnapshotReceiver:
         if self._manifest is not None and now - self._kept_at >= KEEP_EVERY_MS:
             self._kept_at = now
             self._env.send_snapshot_part(self._from, [KEEP, self._manifest.index])
+
+    def on_connect(self, peer: str) -> None:
+        """Let the next offer repeat the fetch, because the old connection may have lost the answer."""
+        if peer == self._from:
+            self._timer = ResendTimer(RETRY_MS, RETRY_MAX_MS)
 
     def caught_up_to(self, applied: int) -> None:
         """Abort the transfer if this node has reached the snapshot's index by applying log entries.
