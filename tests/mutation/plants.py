@@ -4114,15 +4114,15 @@ PLANTS: Final = (
     Plant(
         "a cache does not evict for an import",
         "features/memory/memory.py",
-        "imported if self.eviction.has_victims else None",
+        "imported if self.eviction.is_cache else None",
         "None",
         LARGE_VALUES,
     ),
     Plant(
         "a cache evicts all its keys for an import that cannot fit",
         "features/memory/memory.py",
-        "imported if self.eviction.has_victims else None",
-        "0 if self.eviction.has_victims else None",
+        "imported if self.eviction.is_cache else None",
+        "0 if self.eviction.is_cache else None",
         LARGE_VALUES,
     ),
     Plant(

@@ -143,6 +143,14 @@ class VictimChooser:
         ]
         random.shuffle(self._candidates)
 
+    def covers_all_keys(self, index: int) -> bool:
+        """Return whether the policy of a database allows the eviction of each key that it has now."""
+        policy = self.policies[index]
+        database = self._keyspace.database(index)
+        if policy is None:
+            return False
+        return not policy.volatile or database.deadline_count() == database.key_count()
+
     def has_candidates(self) -> bool:
         """Return whether the policies allow the eviction of any key."""
         for database, policy in self._evictable():

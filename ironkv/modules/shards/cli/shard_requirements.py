@@ -221,10 +221,10 @@ def _sizes(leader: ClusterClient, keys_by_slot: Sequence[int]) -> Sequence[int]:
 
 
 def _evicts(node: NodeStatus) -> bool:
-    """Return whether a node has an eviction policy for database 0, which is the only one of a shard."""
+    """Return whether a node may evict any key of database 0, which is the only database of a shard."""
     words = node.config.get("limits.maxmemory_policy_by_db", "").split()
     by_database = dict(zip(words[::2], words[1::2], strict=True))
-    return by_database.get("0", node.info.get("maxmemory_policy", "noeviction")) != "noeviction"
+    return by_database.get("0", node.info.get("maxmemory_policy", "")).startswith("allkeys-")
 
 
 def _rooms(node: NodeStatus) -> Iterator[FreeMemory]:

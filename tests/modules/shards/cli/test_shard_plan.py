@@ -95,6 +95,7 @@ def test_the_room_of_a_shard_is_that_of_its_smallest_node(
         ("allkeys-lru", "", False),
         ("noeviction", "0 allkeys-lfu", False),
         ("allkeys-lru", "0 noeviction", True),
+        ("volatile-lru", "", True),
     ],
 )
 def test_a_full_cache_has_room_for_more_slots(policy: str, by_database: str, is_limited: bool) -> None:
