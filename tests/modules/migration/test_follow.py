@@ -19,6 +19,8 @@ from ironkv.state.commands.scripting.effects import EFFECTS, as_redis_commands
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
+from tests.state.types.test_freezing import fill
+from tests.state.types.test_packing import structures
 
 NOW = 1_800_000_000_000
 TOKEN = b"12345678"
@@ -283,3 +285,16 @@ def test_a_restore_ends_a_migration_that_has_stopped_unless_keys_are_missing() -
     assert complete.keyspace.upstream is None
     with pytest.raises(Refused, match="still copying"):
         end_migration(incomplete.keyspace, "restore")
+
+
+def test_the_budget_for_thawed_values_holds_within_one_part() -> None:
+    replica = Replica()
+    keyspace = replica.keyspace
+    keyspace.thawed_max = 0
+    replica.follow()
+    replica.stream(100, 200, *(fill("RPUSH", f"k{number}") for number in range(9)))
+    keyspace.pack_oldest()
+    peaks = []
+    keyspace.add_capture(lambda values: peaks.append(structures(keyspace)))
+    replica.stream(200, 300, *(f"LPOP k{number}" for number in range(9)))
+    assert peaks == [0] * 9

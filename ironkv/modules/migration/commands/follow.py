@@ -539,6 +539,8 @@ def _run(
             text = f"{name} after offset {begin} failed here, but not at the source: {error}"
             _stop(keyspace, current, now_ms, text.encode("utf-8", "replace"))
             return
+        if keyspace.packing_due:  # the commands of one part may thaw more than a thousand collections
+            keyspace.pack_oldest()
     keyspace.tables.replace(MIGRATION, replace(current, offset=end, database=database))
 
 
