@@ -6,6 +6,7 @@ import pytest
 
 from ironkv.errors import CommandError
 from ironkv.modules.search.state import loading, search
+from ironkv.state.types.packing import packed
 from tests.modules.search.state.small_index import SmallIndex, as_received, floats
 
 HASHES = SmallIndex(
@@ -132,6 +133,14 @@ def test_a_reply_has_a_maximum_size() -> None:
     count = 1 + (search.REPLY_BYTES_MAX >> 20)
     with pytest.raises(CommandError, match="the reply would take more than"):
         index.search("*", f"RETURN {3 * count} " + " ".join(f"large AS name{each}" for each in range(count)))
+
+
+def test_a_frozen_document_counts_with_its_uncompressed_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(search, "REPLY_BYTES_MAX", 50_000)
+    index = SmallIndex("SCHEMA t TAG", a={"text": b"x" * 100_000})
+    index.values[b"a"] = packed(index.values[b"a"])
+    with pytest.raises(CommandError, match="the reply would take more than"):
+        index.search("*")
 
 
 def test_tag_values() -> None:
