@@ -86,6 +86,14 @@ def test_commands_on_the_key_alone_do_not_thaw(line: str) -> None:
     assert not structures(keyspace)
 
 
+@pytest.mark.parametrize("line", ["RENAME k0 new", "RENAME k0 k1", "RENAMENX k0 k1", "MOVE k0 1"])
+def test_a_value_moves_to_another_key_without_thawing(line: str) -> None:
+    """The leader charges these commands no time for thawing, so one entry may have thousands of them."""
+    machine = feeds(2, thawed=2)
+    applied(line, machine=machine)
+    assert not machine.keyspace.thawed_bytes()
+
+
 @pytest.mark.parametrize("way", ["alone", "in a transaction", "as effects"])
 @pytest.mark.parametrize("write", ["LPUSH k{} post", "COPY k0 copy{}"])
 def test_the_budget_holds_within_one_entry(way: str, write: str) -> None:

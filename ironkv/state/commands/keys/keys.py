@@ -17,6 +17,7 @@ from ironkv.state.commands.table import ALL_KEYS, ONE_KEY, TWO_KEYS, Args, Route
 from ironkv.state.keyspace.keyspace import DATABASES, Database
 from ironkv.state.slots import slot_of
 from ironkv.state.tables.registry import TABLES
+from ironkv.state.types.packing import PackedValue
 from ironkv.state.types.value_types import VALUE_TYPES, copied
 from ironkv.state.types.values import Value, type_name
 
@@ -106,7 +107,7 @@ def randomkey(db: Database, args: Args, now_ms: int) -> Reply:
 )
 def rename(db: Database, args: Args, now_ms: int) -> Reply:
     """Rename a key: RENAME key newkey."""
-    value = db.find(args[1])
+    value = db.find(args[1], as_stored=True)
     if value is None:
         raise CommandError("ERR no such key")
     if args[1] != args[2]:
@@ -129,9 +130,9 @@ def rename(db: Database, args: Args, now_ms: int) -> Reply:
 )
 def renamenx(db: Database, args: Args, now_ms: int) -> Reply:
     """Rename a key unless the new name exists: RENAMENX key newkey."""
-    if db.find(args[1]) is None:
+    if db.find(args[1], as_stored=True) is None:
         raise CommandError("ERR no such key")
-    if db.find(args[2]) is not None:
+    if db.find(args[2], as_stored=True) is not None:
         return 0
     rename(db, args, now_ms)
     return 1
@@ -187,7 +188,7 @@ def copy(db: Database, args: Args, now_ms: int) -> Reply:
     if target is db and source == destination:
         raise _same_object()
     value = db.find(source)
-    if value is None or (not options.replace and target.find(destination) is not None):
+    if value is None or (not options.replace and target.find(destination, as_stored=True) is not None):
         return 0
     old = _carry(db, source, target, destination, twice=True)
     target.notify(b"copy_to", destination)
@@ -221,7 +222,7 @@ def move(db: Database, args: Args, now_ms: int) -> Reply:
     if target is db:
         raise _same_object()
     key = args[1]
-    if db.find(key) is None or target.find(key) is not None:
+    if db.find(key, as_stored=True) is None or target.find(key, as_stored=True) is not None:
         return 0
     _carry(db, key, target, key)
     db.remove(key, is_moved=True)
@@ -238,9 +239,10 @@ def _carry(
     Return the previous value of `new_key`, or None. `key` must exist, and is not deleted here. With `twice`,
     the new key gets a copy of the value, so that both keys can remain.
     """
-    value = source.find(key)
+    # A packed value never changes, so it can move as it is. A structure must be prepared for changes.
+    value = source.find(key, as_stored=not twice and type(source.look_at(key)) is PackedValue)
     deadline_ms = source.deadline(key)
-    old = target.find(new_key)
+    old = target.find(new_key, as_stored=True)
     target.set(new_key, copied(value) if twice else value, as_new=True)
     if deadline_ms is not None:
         target.set_deadline(new_key, deadline_ms)
