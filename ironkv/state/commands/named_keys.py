@@ -17,6 +17,13 @@ def keys_of(command: Command, args: Args) -> Sequence[bytes]:
         return ()
 
 
+def keys_of_all(command: Command, requests: Iterable[Args]) -> set[bytes]:
+    """Return the keys of several requests of one command, which must have the right number of arguments."""
+    if command.has_one_key:
+        return {args[1] for args in requests}
+    return {key for args in requests for key in keys_of(command, args)}
+
+
 def first_slot(requests: Iterable[tuple[Command, Args]]) -> int | None:
     """Return the slot of the first key of these requests; None if they have none."""
     slots = (command.slot_of(args) for command, args in requests)

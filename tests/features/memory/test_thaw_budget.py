@@ -125,6 +125,17 @@ def test_a_pipeline_to_many_feeds_gets_several_entries(
     assert 4 <= node.core.last_index - before <= 6
 
 
+@pytest.mark.parametrize("line", ["LMPOP 1 k{} LEFT", "LMOVE inbox k{} LEFT LEFT"])
+def test_every_key_of_a_write_is_charged(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch, line: str
+) -> None:
+    node.client().ask("RPUSH inbox" + " post" * FEEDS)
+    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * work_to_thaw(stored(node.keyspace, b"k0")))
+    before = node.core.last_index
+    node.client().ask(*map(line.format, range(FEEDS)))
+    assert node.core.last_index - before >= 4
+
+
 def test_a_pipeline_to_one_feed_gets_one_entry(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * work_to_thaw(stored(node.keyspace, b"k0")))
     before = node.core.last_index
