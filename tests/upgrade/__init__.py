@@ -21,14 +21,14 @@ import pytest
 
 from bench import history
 
-PREVIOUS_VERSION: Final = "0.7.0"
-PREVIOUS_COMMIT: Final = "9606b18a95d6f61683965177a4c3b82d9869da50"
+PREVIOUS_VERSION: Final = "0.8.0"
+PREVIOUS_COMMIT: Final = "606c761def4c50a412a247695dd30fb1012bd800"
 PREVIOUS_LEVEL: Final = 5
 """Highest feature level of the previous version."""
 RECORDING: Final = Path(__file__).with_name(f"written-by-{PREVIOUS_VERSION}.tar.xz")
 """Data directories, each with the file `NAME.digests` beside it: the digest after each entry, one a line."""
-OLDER_RECORDING: Final = Path(__file__).with_name("written-by-0.6.0.tar.xz")
-"""The same directories from the version before, which has the same feature level. They must still load."""
+OLDER_RECORDINGS: Final = [Path(__file__).with_name(f"written-by-{old}.tar.xz") for old in ("0.7.0", "0.6.0")]
+"""The same directories from earlier versions with the same feature level. They must still load."""
 TOO_OLD_RECORDING: Final = Path(__file__).with_name("written-by-0.4.0.tar.xz")
 """Directories of three nodes of version 0.4.0, whose log has `HSET hash a 1` before its first feature level.
 

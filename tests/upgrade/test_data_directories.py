@@ -19,14 +19,14 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace, encode_globals
 from ironkv.state.tables import feature_level
 from tests.node.virtual import Maker
-from tests.upgrade import OLDER_RECORDING, PREVIOUS_LEVEL, RECORDING, unpack_recording
+from tests.upgrade import OLDER_RECORDINGS, PREVIOUS_LEVEL, RECORDING, unpack_recording
 
 MEMBERS = ("node1", "node2", "node3")
 """Directories of one cluster. The last node was killed, and the others were stopped."""
 SHARDS = ("shard1", "shard2")
 
 
-@pytest.fixture(scope="module", params=[RECORDING, OLDER_RECORDING], ids=lambda path: path.name)
+@pytest.fixture(scope="module", params=[RECORDING, *OLDER_RECORDINGS], ids=lambda path: path.name)
 def recorded(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return unpack_recording(request.param, tmp_path_factory.mktemp("recorded"))
 
