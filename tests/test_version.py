@@ -10,8 +10,10 @@ from pathlib import Path
 import pytest
 
 from ironkv import __version__
+from ironkv.state.tables.feature_level import LEVEL
 from ironkv.version import find_commit
 from tests.programs import GIT
+from tests.upgrade import PREVIOUS_LEVEL, PREVIOUS_VERSION
 
 ROOT = Path(__file__).resolve().parents[1]
 
@@ -63,3 +65,10 @@ def test_copy_inside_another_repository_has_no_commit(checkout: Path) -> None:
 
 def test_changelog_has_this_version() -> None:
     assert f"\n## {__version__}" in (ROOT / "CHANGELOG.md").read_text()
+
+
+def test_changelog_says_whether_the_feature_level_rises() -> None:
+    """An operator concludes from this sentence whether the upgrade can be rolled back."""
+    changes = (ROOT / "CHANGELOG.md").read_text().partition(f"\n## {PREVIOUS_VERSION}")[0]
+    verb = "raises" if LEVEL > PREVIOUS_LEVEL else "does not raise"
+    assert f"This release {verb} the feature level" in changes or "\n## " not in changes

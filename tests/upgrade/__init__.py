@@ -6,6 +6,7 @@
     test_acl_names          both versions agree about each ACL rule that a leader logs
     test_one_log            both versions apply a random log with equal replies and states
     test_rolling_upgrade    the nodes of a running cluster are upgraded one by one (nightly)
+    test_rollback           they are upgraded and taken back, also in a full container (nightly)
     test_full_cache         a full cache keeps its limit when the meaning of `maxmemory` changes (nightly)
     record                  writes those directories; it runs with the previous version's package
 
