@@ -25,14 +25,18 @@ from tests.programs import ANY_REDIS, PROMETHEUS, SETPRIV
 
 ROOT = Path(__file__).resolve().parents[2]
 NODES = ("node1", "node2", "node3")
-SERVERS = (*NODES, "app")
-"""Machines that run the systemd units of IronKV."""
-MACHINES = (*SERVERS, "redis", "admin")
+MACHINES = (*NODES, "vault", "redis")
 """All machines. In this order, the old Redis gets 10.0.0.5, as in the migration guide."""
+ADMIN = "node1"
+"""Machine on which the operator runs the commands."""
+MONITORS = ("node1", "node2")
+"""Machines that run Prometheus."""
+APP = "node3"
+"""Machine that runs the application."""
 REDIS_PASSWORD = "the-password-of-the-old-redis"
 
 SPEED = {"commits", "cpu", "disk speed", "event loop"}
-"""Subjects of the findings that measure the test machine, whose cores and disk all six machines share."""
+"""Subjects of the findings that measure the test machine, whose cores and disk all machines share."""
 PATIENCE_S = 90
 
 SERVICE = """\
@@ -72,7 +76,7 @@ def link_to_checkout(machines: Machines, prefix: Path) -> None:
 
 
 def install_wheel(machines: Machines, prefix: Path) -> None:
-    """Build a wheel and install it on `admin` as the guides say, and move the result to `prefix`.
+    """Build a wheel and install it on one machine as the guides say, and move the result to `prefix`.
 
     The other machines get copies, because pip is slow. No machine can reach a package index, so the
     dependencies are downloaded first.
@@ -84,11 +88,11 @@ def install_wheel(machines: Machines, prefix: Path) -> None:
     shell(f"/usr/bin/python3 -m venv venv && {download}", checkout / "dist")
     run_pip, _ = _installation_commands()
     offline = "export PIP_NO_INDEX=1 PIP_FIND_LINKS=packages"
-    machines.run("admin", f"cd {checkout}/dist\n{offline}\n{run_pip}mv /opt/ironkv {prefix}")
+    machines.run(ADMIN, f"cd {checkout}/dist\n{offline}\n{run_pip}mv /opt/ironkv {prefix}")
 
 
 class Application:
-    """The service of `shop.py` on the machine `app`."""
+    """The service of `shop.py` on the machine `APP`."""
 
     def __init__(self, machines: Machines) -> None:
         self._machines = machines
@@ -99,23 +103,23 @@ class Application:
         for package in (packages / "redis", *packages.glob("async_timeout")):  # the second for Python 3.11.2
             shutil.copytree(package, folder / package.name)
         shutil.copy(Path(__file__).with_name("shop.py"), folder)
-        machines.run("app", SERVICE.format(name="shop", command=f"/usr/bin/python3 {folder}/shop.py"))
+        machines.run(APP, SERVICE.format(name="shop", command=f"/usr/bin/python3 {folder}/shop.py"))
 
     def connect_to(self, url: str) -> None:
         """Start or restart the application with this URL."""
-        self._machines.run("app", f"echo REDIS_URL={url} > /etc/shop.env\nsystemctl restart shop")
+        self._machines.run(APP, f"echo REDIS_URL={url} > /etc/shop.env\nsystemctl restart shop")
         self.wait_for_orders()
 
     def start(self) -> None:
-        self._machines.run("app", "systemctl start shop")
+        self._machines.run(APP, "systemctl start shop")
         self.wait_for_orders()
 
     def stop(self) -> None:
-        self._machines.run("app", "systemctl stop shop")
+        self._machines.run(APP, "systemctl stop shop")
 
     def orders(self) -> list[int]:
         """Return the orders that the cluster must have. Fails if the application has seen an error."""
-        lines = self._machines.run("app", "cat /var/lib/shop/orders.log 2>/dev/null || true").splitlines()
+        lines = self._machines.run(APP, "cat /var/lib/shop/orders.log 2>/dev/null || true").splitlines()
         errors = [line for line in lines if line.startswith("error")]
         assert not errors, errors
         return [int(line) for line in lines if int(line) not in self.lost]
@@ -131,14 +135,9 @@ class Installation:
     def __init__(self, machines: Machines, prefix: Path) -> None:
         self.machines = machines
         self._prefix = prefix
-        for name in (*SERVERS, "admin"):
+        for name in NODES:
             self.install_on(name)
         tools = ANY_REDIS.require()
-        machines.run("admin", f"ln -sf {tools.program('cli')} /usr/local/bin/redis-cli")
-        prometheus = f"{PROMETHEUS.require()} --config.file=/etc/prometheus/prometheus.yml"
-        prometheus += " --storage.tsdb.path=/var/lib/prometheus"
-        machines.run("admin", SERVICE.format(name="prometheus", command=prometheus))
-        machines.run("admin", "install -d /etc/prometheus")
         server = f"{tools.program('server')} /var/lib/redis/redis.conf"
         machines.run("redis", SERVICE.format(name="redis", command=server))
         machines.run("redis", "install -d -o redis /var/lib/redis")
@@ -149,15 +148,25 @@ class Installation:
         self.application = Application(machines)
 
     def install_on(self, name: str) -> None:
+        """Install IronKV as the guide says, and the packages that the guide names."""
         _, commands = _installation_commands()
         self.machines.run(name, f"cp -aT {self._prefix} /opt/ironkv\nchmod 755 /opt/ironkv\n{commands}")
+        self.machines.run(name, f"ln -sf {ANY_REDIS.require().program('cli')} /usr/local/bin/redis-cli")
+        if name in MONITORS:
+            prometheus = f"{PROMETHEUS.require()} --config.file=/etc/prometheus/prometheus.yml"
+            prometheus += " --storage.tsdb.path=/var/lib/prometheus"
+            self.machines.run(name, SERVICE.format(name="prometheus", command=prometheus))
+            self.machines.run(name, "install -d /etc/prometheus")
+            self.machines.run(
+                name, "sed -i s/10s/3s/ /opt/ironkv/share/ironkv/deploy/prometheus/prometheus.yml"
+            )
 
-    def attempt(self, commands: str, on: str = "admin") -> tuple[int, str]:
+    def attempt(self, commands: str, on: str = ADMIN) -> tuple[int, str]:
         """Run commands in a new shell with the tools' environment. Return the exit status and the output."""
-        folder = "/srv/ironkv" if on == "admin" else ""
+        folder = "/srv/ironkv" if on == ADMIN else ""
         return self.machines.attempt(on, f"cd {folder}\n. /etc/ironkv/tools.env\n{commands}")
 
-    def run(self, commands: str, on: str = "admin") -> str:
+    def run(self, commands: str, on: str = ADMIN) -> str:
         """Run commands that must succeed, as `attempt` does. Return their output."""
         status, output = self.attempt(commands, on)
         assert status == 0, f"{on}$ {commands}\n{output}"
@@ -218,9 +227,10 @@ class Installation:
         return list(self._ask_prometheus(f"query?{urlencode({'query': query})}").get("result", []))
 
     def _ask_prometheus(self, path: str) -> Any:
+        """Ask the Prometheus of node2, which keeps its history when the test replaces node1."""
         fetch = "import sys, urllib.request; print(urllib.request.urlopen(sys.argv[1]).read().decode())"
         command = shlex.join(["/usr/bin/python3", "-c", fetch, f"http://127.0.0.1:9090/api/v1/{path}"])
-        status, output = self.machines.attempt("admin", command)
+        status, output = self.machines.attempt("node2", command)
         return {} if status else json.loads(output)["data"]
 
 

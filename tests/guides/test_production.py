@@ -5,9 +5,9 @@ guide says to stop the clients. After each step, the application has seen no err
 its orders once, the doctor has no warning, and Prometheus has no alert.
 
 The test runs in two forms. The ordinary form links to this checkout instead of running pip, and its
-`systemctl` is a stand-in. The nightly form builds and installs a wheel, and boots the nodes and the
-application's machine with a real systemd. In both, `ssh` is a stand-in, `maxmemory` suits a small machine,
-Prometheus scrapes more often, and the test answers questions with `--yes`.
+`systemctl` is a stand-in. The nightly form builds and installs a wheel, and boots node2 and node3
+with a real systemd. In both, `ssh` is a stand-in, `maxmemory` suits a small machine, Prometheus
+scrapes more often, and the test answers questions with `--yes`.
 
 `GUIDE_STEPS=undo_a_flush,restart_all_nodes` runs only these steps of the week.
 """
@@ -26,10 +26,11 @@ import pytest
 
 from ironkv.config import sources
 from tests.guides.installation import (
+    ADMIN,
+    APP,
     MACHINES,
     NODES,
     REDIS_PASSWORD,
-    SERVERS,
     Installation,
     install_wheel,
     link_to_checkout,
@@ -64,16 +65,15 @@ def set_up(site: Installation) -> None:
     (settings,) = blocks("Write the settings")
     environment, _ = blocks("Set up the tools")
     first_commands = [*blocks("Create certificates and passwords"), filled(settings, {"6gb": "256mb"})]
-    site.machines.run("admin", "".join([*first_commands, environment]))
+    site.machines.run(ADMIN, "".join([*first_commands, environment]))
     site.run(*blocks("Start the nodes"))
     site.check_doctor()
 
     proxy, client = blocks("Connect the application")
     site.run(proxy)
     python = f"PYTHONPATH={site.machines.shared}/shop /usr/bin/python3 -c {shlex.quote(client)}"
-    site.run(f"ssh app APP_PASSWORD=$(cat app.secret) {shlex.quote(python)}")
+    site.run(f"ssh {APP} APP_PASSWORD=$(cat app.secret) {shlex.quote(python)}")
 
-    site.run("sed -i s/10s/3s/ /opt/ironkv/share/ironkv/deploy/prometheus/prometheus.yml")
     site.run(*blocks("Set up Prometheus"))
     site.run(*blocks("Schedule a backup"))
     site.run(*blocks("Test the restore"))
@@ -88,7 +88,7 @@ def as_user(site: Installation, user: str, command: str) -> str:
 
 
 def check_rights(site: Installation) -> None:
-    assert "NOAUTH" in site.run("command redis-cli -h node1 --tls --cacert ca.pem GET orders")
+    assert "NOAUTH" in site.run("command redis-cli -h node1 -p 7000 --tls --cacert ca.pem GET orders")
     assert "user=app" in as_user(site, "app", "CLIENT LIST")  # a worker of RQ 2 does not start without it
     for user, command in [
         ("app", "FLUSHALL"),
@@ -116,15 +116,17 @@ def migrate_from_redis(site: Installation) -> None:
     site.run(f'REDISCLI_AUTH={REDIS_PASSWORD} command redis-cli -e -h redis EVAL "{fill}" 0')
     site.run(source + set_password)
     copied = site.run(source + copy)
-    site.run(relay)
+    for node in NODES:
+        site.run(relay, on=node)
     site.application.connect_to(f"redis://:{REDIS_PASSWORD}@127.0.0.1:6379")
     assert switch.strip() in copied
-    assert "1 relaying proxy" in site.run(source + switch)
+    assert "3 relaying proxies" in site.run(source + switch)
     site.check_orders()
-    if "app" not in site.machines.booted:
+    if APP not in site.machines.booted:
         site.application.stop()  # only a real systemd keeps the proxy's port open during a restart
-    site.run(stop_relaying)
-    if "app" not in site.machines.booted:
+    for node in NODES:
+        site.run(stop_relaying, on=node)
+    if APP not in site.machines.booted:
         site.application.start()
     site.machines.run("redis", "systemctl stop redis")
     site.check_orders()
@@ -158,7 +160,7 @@ def renew_the_certificates(site: Installation) -> None:
     _, create = blocks_of(*section)
     site.run(create + command_of(*section, "./copy-files"))
     for node in NODES:
-        for port in (6379, 8379):
+        for port in (7000, 8379):
             served = f"openssl s_client -connect {node}:{port} 2>/dev/null | openssl x509"
             site.run(f"until cmp {node}.pem <({served}); do sleep 1; done")
 
@@ -180,13 +182,22 @@ def check_maxmemory(site: Installation) -> None:
 
 
 def replace_a_machine(site: Installation) -> None:
-    """Lose the leader's machine, which is also the first one that the tools try."""
+    """Lose the leader's machine, which has the operator's files and is the first one that the tools try."""
     site.run("ironkv members transfer node1")
+    site.run("tar -c -C /srv ironkv | ssh vault 'cat > secrets.tar'")
     site.machines.replace("node1")
-    assert "backed up" in site.run(BACKUP_JOB)
+    assert "backed up" in site.run("ironkv backup node1-is-lost.backup --leader", on="node2")
     site.install_on("node1")
+    site.machines.run("node1", "ssh vault cat secrets.tar | tar -x -C /srv")
     (commands,) = blocks_of("members.md", "Replace a node")
-    site.run(filled(commands, {"node2": "node1"}))
+    copy_files, start = filled(commands, {"node2": "node1"}).split("\n", 1)
+    site.machines.run("node1", f"cd /srv/ironkv\n{copy_files}")  # the tools' environment is one of the files
+    site.run(start)
+    proxy, _ = blocks_of("production.md", "Connect the application")
+    site.run(filled(proxy, {"node1 node2 node3": "node1"}))
+    (prometheus,) = blocks_of("production.md", "Set up Prometheus")
+    site.run(filled(prometheus, {"node1 node2": "node1"}))
+    site.run(*blocks_of("production.md", "Schedule a backup"))
 
 
 def undo_a_flush(site: Installation) -> None:
@@ -208,7 +219,7 @@ def undo_a_flush(site: Installation) -> None:
 def restore_last_night(site: Installation, restore: Callable[[], object]) -> None:
     """Let the cron job take a backup, and `restore` it some orders later."""
     before = site.application.orders()
-    site.run(f"{BACKUP_JOB}\ncp $(ls /var/backups/ironkv/*.backup | tail -n 1) monday.backup")
+    site.run(f"{BACKUP_JOB}\nssh vault 'cat $(ls ironkv/*.backup | tail -n 1)' > monday.backup")
     site.application.wait_for_orders()
     site.application.stop()
     restore()
@@ -264,7 +275,8 @@ WEEK: dict[Callable[[Installation], None], tuple[str, ...]] = {
 @pytest.fixture(params=["stand-in", pytest.param("systemd", marks=pytest.mark.nightly)])
 def site(request: pytest.FixtureRequest) -> Iterator[Installation]:
     OPENSSL.require()
-    booted = SERVERS if request.param == "systemd" else ()
+    # The stand-in for ssh cannot leave a container, so the operator's machine is never booted.
+    booted = [name for name in NODES if name != ADMIN] if request.param == "systemd" else []
     # The usual temporary folder may be in memory, of which the doctor rightly warns.
     with (
         tempfile.TemporaryDirectory(dir="/var/tmp") as folder,
@@ -276,8 +288,8 @@ def site(request: pytest.FixtureRequest) -> Iterator[Installation]:
         else:
             link_to_checkout(running, prefix)
         yield Installation(running, prefix)
-        for name in SERVERS:  # pytest shows the logs if the test has failed
-            logs = "journalctl -n 60 -u 'ironkv*'" if booted else "tail -n 60 /run/ironkv*.log"
+        for name in NODES:  # pytest shows the logs if the test has failed
+            logs = "journalctl -n 60 -u 'ironkv*'" if name in booted else "tail -n 60 /run/ironkv*.log"
             print(f"== {name}\n{running.attempt(name, logs)[1]}", file=sys.stderr)
 
 
