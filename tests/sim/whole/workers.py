@@ -150,7 +150,8 @@ class Worker(asyncio.Protocol):
     @property
     def is_known_to_have_left(self) -> bool:
         """Whether the end of the input has reached the machine of the node or proxy."""
-        return self._has_left and not self._transport.peer.is_cut
+        theirs = self._transport.peer
+        return self._has_left and not (theirs.is_cut or theirs.forgotten_s)
 
     def _leave(self) -> None:
         if self._transport.is_open:
