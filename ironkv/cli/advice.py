@@ -63,7 +63,12 @@ def parse_advice(command: str) -> argparse.Namespace | None:
 
 
 def connects(command: argparse.Namespace) -> bool:
-    """Return whether a parsed command needs a running cluster. `recover` needs one only with --rejoin."""
+    """Return whether a parsed command needs a running cluster.
+
+    `recover` and `restore` need one only with --rejoin.
+    """
+    if not getattr(command, "rejoin", True):
+        return False
     name = command.program.split()[1]
     return "has_connection_options" in command and SUBCOMMANDS[name].heading is not Heading.REPAIR
 

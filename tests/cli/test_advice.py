@@ -130,7 +130,8 @@ def test_all_advice_reaches_a_cluster_with_tls_and_users(
         commands.remove("shards add --dir value")  # it would start further nodes
         assert len(commands) > 15
         for command in sorted(commands):
-            if command.startswith("import "):  # it opens its file before it connects
+            # An import opens its file before it connects. An earlier backup may have written that file.
+            if command.startswith("import ") and not Path(command.split()[1]).exists():
                 assert main(["backup", command.split()[1], *connection]) == 0
             printed = with_connection(f"`ironkv {command}`", parse(["doctor", *connection]))
             assert PASSWORD not in printed
@@ -142,6 +143,8 @@ def test_all_advice_reaches_a_cluster_with_tls_and_users(
             expected = {0, exit_status.FAILED, 2}
             if "127.0.0.1:1" in command:
                 expected.add(exit_status.UNAVAILABLE)
+            if "--flush" in words:
+                words.append("--yes")  # without a terminal, it cannot ask for the confirmation
             assert main(words) in expected, (printed, capsys.readouterr())
         capsys.readouterr()
 
