@@ -6,6 +6,7 @@ into the log, even if the malformed line is the header with the token. So this p
 
 - It keeps at most `CONNECTIONS_MAX` connections, and closes an old one to accept another.
 - It takes at most `INPUT_MAX` bytes from a connection. Long before that, it tells the client to reconnect.
+  Only a request that has passed the access control may send more (`allow_body`).
 - The log shows only the type and the place of an error, at a limited rate.
 """
 
@@ -59,15 +60,34 @@ class _HttpConnection(web.RequestHandler):
         self._failures = failures
         self.received = 0
         """Bytes that have arrived since the connection was made."""
+        self._input_max = INPUT_MAX
+        self._excess = b""
+        """The first bytes beyond the limit. Reading pauses after them, until the handler calls `allow_body`
+        or ends."""
         self.first_request_timer = loop.call_later(FIRST_S, self._abort)
         """Closes a connection that sends no request: it would count against the limit forever."""
         self.is_asking = False
         """Whether a request is in progress."""
 
     def data_received(self, data: bytes) -> None:
-        room = max(INPUT_MAX - self.received, 0)
-        self.received += len(data)
+        room = self._input_max - self.received
+        self.received += min(len(data), room)
         super().data_received(data[:room])
+        if len(data) > room and not self._excess and self.transport is not None:
+            self._excess = data[room:]
+            self.transport.pause_reading()
+
+    def allow(self, size: int) -> None:
+        """Take `size` more bytes than from a stranger."""
+        self._input_max = INPUT_MAX + size
+        self.read_on()
+        excess, self._excess = self._excess, b""
+        self.data_received(excess)
+
+    def read_on(self) -> None:
+        """End the pause at the limit. Closing a socket with unread input would destroy the response."""
+        if self._excess and self.transport is not None:
+            self.transport.resume_reading()
 
     def log_exception(self, *args: Any, **options: Any) -> None:
         """Log an error without its text, which may quote the request."""
@@ -90,6 +110,11 @@ class _HttpConnection(web.RequestHandler):
             self.transport.abort()
 
 
+def allow_body(request: web.Request, size: int) -> None:
+    """Let a request have a body of `size` bytes. Call this only if its sender is no stranger."""
+    cast(_HttpConnection, request.protocol).allow(size)
+
+
 @web.middleware
 async def _track_request(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Mark the connection as busy, and close it after the response if half of `INPUT_MAX` is used up."""
@@ -106,6 +131,7 @@ async def _track_request(request: web.Request, handler: Handler) -> web.StreamRe
         return response
     finally:
         connection.is_asking = False
+        connection.read_on()
         if response is not None and connection.received > INPUT_MAX // 2:
             response.force_close()
         del response  # an exception refers to this frame, and a node never frees an old cycle

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 import socket
 from collections.abc import AsyncIterator
 
@@ -25,8 +26,13 @@ async def serving() -> AsyncIterator[int]:
     async def fail(request: web.Request) -> web.Response:
         raise ValueError(request.query_string)
 
+    async def trust(request: web.Request) -> web.Response:
+        await asyncio.sleep(0.05)  # so that the input reaches the limit first
+        http_port.allow_body(request, 4 << 20)
+        return await echo(request.clone(client_max_size=4 << 20))
+
     application = web.Application(client_max_size=64 << 10)
-    application.add_routes([web.route("*", "/", echo), web.get("/fail", fail)])
+    application.add_routes([web.route("*", "/", echo), web.get("/fail", fail), web.post("/trust", trust)])
     sock = socket.create_server(("127.0.0.1", 0))
     port = GuardedHttpPort(application)
     await port.adopt(sock, None)
@@ -78,6 +84,18 @@ def test_endless_pipeline_is_cut_off() -> None:
             return await exchange(port, request * 200)
 
     assert asyncio.run(run()).count(b"200 OK") * len(request) <= http_port.INPUT_MAX
+
+
+@pytest.mark.parametrize("size", [10, 300_000, 1_000_000])
+def test_allowed_body_arrives_whole(size: int) -> None:
+    async def run() -> None:
+        async with serving() as port, ClientSession(f"http://127.0.0.1:{port}") as session:
+            for _ in range(3):
+                body = os.urandom(size)
+                async with session.post("/trust", data=body) as response:
+                    assert await response.read() == body
+
+    asyncio.run(run())
 
 
 def test_client_that_keeps_its_connection_gets_every_response() -> None:

@@ -7,6 +7,8 @@ from typing import Annotated, Final, TypeVar
 import msgspec
 from aiohttp import web
 
+from ironkv.system.http_port import allow_body
+
 T = TypeVar("T")
 
 BODY_MAX: Final = 4 << 20
@@ -19,6 +21,7 @@ async def body_of(request: web.Request, kind: type[T]) -> T:
     """Return the body of a request as `kind`. Raises the HTTP errors 400, 413 and 415."""
     if request.content_type != "application/json":  # pages of other sites cannot send this type
         raise web.HTTPUnsupportedMediaType(text="the request must be JSON\n")
+    allow_body(request, BODY_MAX)
     try:
         return msgspec.json.decode(await request.clone(client_max_size=BODY_MAX).read(), type=kind)
     except (ValueError, RecursionError) as error:
