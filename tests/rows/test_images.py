@@ -29,6 +29,7 @@ from ironkv.state.rdb import payload
 from ironkv.state.rdb.formats import listpack, numbers
 from ironkv.state.rdb.formats.writer import length, string
 from ironkv.state.slots import slot_of
+from ironkv.state.types.packing import PackedValue
 from ironkv.state.types.value_types import VALUE_TYPES, type_of
 from ironkv.state.types.values import Value, unshared
 from ironkv.state.types.write_limits import WriteLimits
@@ -58,7 +59,10 @@ Values = dict[bytes, Value]
 
 
 def memory_of(values: Values) -> int:
-    """Return the bytes of all objects in these keys. An object with several references counts once."""
+    """Return the bytes of all objects in these keys. An object with several references counts once.
+
+    A frozen value counts with its uncompressed size, as it does against `maxmemory`.
+    """
     seen: dict[int, object] = {}
     waiting: list[object] = [*values, *values.values()]
     while waiting:
@@ -66,7 +70,12 @@ def memory_of(values: Values) -> int:
         if id(each) not in seen and not isinstance(each, type | FunctionType | ModuleType):
             seen[id(each)] = each
             waiting += astuple(each) if isinstance(each, Struct) else gc.get_referents(each)
-    return SPARE_BYTES + sum(map(sys.getsizeof, seen.values()))
+    saved = sum(
+        max(each.size_bytes() - sys.getsizeof(each), 0)
+        for each in values.values()
+        if type(each) is PackedValue
+    )
+    return SPARE_BYTES + saved + sum(map(sys.getsizeof, seen.values()))
 
 
 def hostile(row: Command, data: Data, drawn: int) -> Iterator[Args]:
