@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -20,13 +20,18 @@ from bench.cost import Server, ironkv
 from bench.servers import FSYNC_ALWAYS, redis
 from ironkv.admin.client.connection import Client, info
 from ironkv.testing import wait_for
-from tests.applications.catalog import IN_SUITE
+from tests.applications.catalog import FROM_GUIDES, IN_SUITE, Application
 from tests.applications.running import Running
 
 CONCURRENT_FACTOR: Final = 10
-"""A round with 40 jobs at a time has this many times more jobs, so that it takes a similar time."""
+"""A round with many jobs at a time has this many times more jobs, so that it takes a similar time."""
 INTERVAL_S: Final = 0.001
 """Pause of a producer after each job. A producer also waits while its worker lags behind."""
+BUSY_WORKERS: Final = 16
+BUSY_CELERY: Final = f"Celery, {BUSY_WORKERS} workers and producers"
+"""The load from which the capacity follows. It has the settings of docs/guides/celery.md."""
+PLANNED_CPU_MS: Final = 500
+"""CPU time in each second that a capacity may use. Latency rises steeply as the leader nears a full core."""
 
 Round: TypeAlias = Callable[[], int]
 """Runs some jobs, and returns their number."""
@@ -53,25 +58,27 @@ def _concurrent_bullmq(jobs: int, port: int) -> Iterator[Round]:
 
 
 @contextmanager
-def _one_worker(library: str, parent: Path, jobs: int, port: int) -> Iterator[Round]:
-    url = f"redis://127.0.0.1:{port}"
-    with (
-        tempfile.TemporaryDirectory(dir=parent) as directory,
-        closing(Running(library, IN_SUITE[library], url, Path(directory), INTERVAL_S)) as running,
-    ):
+def _workers(application: Application, count: int, parent: Path, jobs: int, port: int) -> Iterator[Round]:
+    """Start `count` pairs of a producer and a worker. Each pair has a database of its own."""
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=parent)))
+        pairs = []
+        for db in range(count):
+            running = Running(f"db{db}", application, f"redis://127.0.0.1:{port}/{db}", directory, INTERVAL_S)
+            pairs.append(stack.enter_context(closing(running)))
+
+        def done() -> int:
+            for pair in pairs:
+                if pair.is_broken:
+                    raise SystemExit(f"{application.producer[-1]} has failed: {pair.problems()[0]}")
+            return sum(pair.newest_done for pair in pairs)
 
         def run_round() -> int:
-            before = running.newest_done
-            wait_for(
-                lambda: running.is_broken or running.newest_done >= before + jobs,
-                f"{library} has run {jobs} jobs",
-                timeout=300,
-                pause=0.05,
-            )
-            if running.is_broken:
-                raise SystemExit(f"{library} has failed: {running.problems()[0]}")
-            return running.newest_done - before
+            before = done()
+            wait_for(lambda: done() >= before + jobs, f"{jobs} jobs have run", timeout=300, pause=0.05)
+            return done() - before
 
+        wait_for(lambda: done() and all(pair.newest_done for pair in pairs), "all workers run", 300, 0.5)
         yield run_round
 
 
@@ -80,9 +87,11 @@ def measure(parent: Path, rounds: int, jobs: int, log: Callable[[str], None]) ->
     queues: dict[str, Queue] = {}
     if headline.has_bullmq(log):
         queues[headline.BULLMQ] = partial(_concurrent_bullmq, CONCURRENT_FACTOR * jobs)
-        queues["BullMQ, one job at a time"] = partial(_one_worker, "BullMQ", parent, jobs)
+        queues["BullMQ, one job at a time"] = partial(_workers, IN_SUITE["BullMQ"], 1, parent, jobs)
+    celery = FROM_GUIDES["Celery-guide"]
+    queues[BUSY_CELERY] = partial(_workers, celery, BUSY_WORKERS, parent, CONCURRENT_FACTOR * jobs)
     for library in ("Celery", "RQ"):
-        queues[f"{library}, one worker"] = partial(_one_worker, library, parent, jobs)
+        queues[f"{library}, one worker"] = partial(_workers, IN_SUITE[library], 1, parent, jobs)
     found = {name: JobCosts() for name in queues}
     with ironkv(parent, is_filled=False) as cluster, redis(parent, *FSYNC_ALWAYS) as process:
         leader = Server(cluster.port, cluster.processes[:1])
@@ -113,6 +122,11 @@ def _samples(queue: Queue, server: Server, rounds: int) -> list[tuple[float, flo
             cpu_ms = (server.cpu_us() - began_us) / 1000
             samples.append((cpu_ms / jobs, (last_index() - first_index) / jobs))
     return samples
+
+
+def capacity(cpu_ms: list[float]) -> list[float]:
+    """Return the jobs per second that half a core allows, from the CPU time of a job in each round."""
+    return [PLANNED_CPU_MS / each for each in cpu_ms]
 
 
 def answers(

@@ -129,6 +129,7 @@ def blocks(report: Report) -> dict[str, str]:
         texts["durable"] = f"{_durable(report)}\n\n{with_ranges}"
     if report.jobs:
         texts["jobs"] = f"{_table(*job_queues.answers(report.jobs, _range))}\n\n{with_ranges}"
+        texts["capacity"] = _capacity(report.jobs[job_queues.BUSY_CELERY])
     if report.proxy is not None:
         short, reconnections = proxy_connections.answers(report.proxy, _range)
         texts["short_connections"] = f"{_table(*short)}\n\n{without_redis}{ranges}"
@@ -176,6 +177,11 @@ def _cost(report: Report) -> str:
         "Redis.** This compares three nodes behind the proxy with\none Redis with `appendfsync always`, "
         f"for eight application workloads from {ways.CLIENTS} clients that wait for each reply."
     )
+
+
+def _capacity(costs: job_queues.JobCosts) -> str:
+    own, other = (_range(job_queues.capacity(each), -1) for each in (costs.leader_ms, costs.redis_ms))
+    return f"**Half a core of the leader carries {own} Celery jobs a second.** Redis carries {other}."
 
 
 def _applications(report: Report) -> str:

@@ -102,6 +102,7 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     )
     report.faults.rounds[Fault.CUT, REDIS] = [Outcome(2_000, 1_500, 0, 4, 0.1), Outcome(900, 800, 1, 4, 0.2)]
     report.jobs = {"RQ, one worker": job_queues.JobCosts([12.0, 13.0], [2.6, 2.6], [16, 16])}
+    report.jobs[job_queues.BUSY_CELERY] = job_queues.JobCosts([4.0, 5.0], [1.0, 1.0], [1, 1])
     rounds = {proxy_connections.PLAIN: [proxy_connections.Sample(0.5, 0.6, 1.5)]}
     report.proxy = proxy_connections.ConnectionCosts(2_000, rounds, rounds)
     report.failover = failover.Pauses([0.3, 0.4, 0.9], [0.01], [0.01])
@@ -116,12 +117,13 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     pages = [(tmp_path / name).read_text() for name in summary.PAGES]
     assert "| SET, 50 clients | 900 to 1,200 requests/s | 5,000 requests/s |" in pages[0]
     assert "shared 2 cores of a processor. " in pages[0]
-    assert all("costs the leader 8 times as much" in page for page in pages[:2])
+    assert "costs the leader 8 times as much" in pages[1]
     assert "| 0.3 s pause | **800 to 1,500 writes lost**, 0 to 1 doubled, 0.1 to 0.2 s pause |" in pages[0]
     labels = [line.split(" | ")[0][2:] for line in pages[0].splitlines() if line.startswith("|")]
     assert labels[2:] == [*summary.readme_rows(report)]
     assert "| primary cut off | Redis | 800 to 1,500 | 0 to 1 | 4 | 0.1 to 0.2 s |" in pages[2]
     assert "| RQ, one worker | 12.0 to 13.0 ms | 2.60 ms | 16.0 |" in pages[1]
+    assert all("carries 100 to 120 Celery jobs a second.** Redis carries 500." in page for page in pages[:2])
     assert "| through the proxy | 0.5 ms | 0.6 ms | 1.5 s |" in pages[1]
     assert "| 94 kB | 8.0 ms | 0.6 ms | 2.0 ms |" in pages[3]
     assert "| job queues | 5 to 10 | 0.9 to 1.2 |" in pages[2]

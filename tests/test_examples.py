@@ -196,6 +196,17 @@ def test_examples_work_in_a_readers_order_on_one_cluster(with_packages: bool, tm
             terminal.follow(text.replace("redis-cli ", f"redis-cli -p {port} "))
 
 
+@pytest.mark.system
+def test_python_example_of_the_readme_takes_its_job(tmp_path: Path) -> None:
+    readme = recording.with_first_port(port_for_a_cluster(), (ROOT / "README.md").read_text())
+    section = readme.partition("\n## Use it from Python\n")[2].partition("\n## ")[0]
+    (start,) = re.findall(r"(?m)^ironkv .*", section)
+    with contextlib.closing(Terminal(tmp_path)) as terminal:
+        terminal.follow(
+            f"{section}\n```console\n$ {start}\n$ python jobs.py\n(b'jobs', b'send the invoice')\n```"
+        )
+
+
 def test_recording_shows_the_commands_of_the_readme() -> None:
     picture = ElementTree.parse(recording.PICTURE)
     rows = ["".join(row.itertext()) for row in picture.iterfind("{*}text")]
