@@ -55,5 +55,8 @@ class Archiver(Caller):
         position = self._position
         committed = self.cluster.checks.entries[position : position + len(entries)]
         must(entries == committed, f"the archiver gets other entries after {position} than were committed")
-        must(bool(entries) == (first_index <= position + 1 <= applied), "the archiver gets no entries")
+        process = self.computer.process if self.computer is not None else None
+        is_damaged = process is not None and process.group.persistence.journal.is_damaged
+        if entries or not is_damaged:  # a node cannot send an entry that has rotted on its disk
+            must(bool(entries) == (first_index <= position + 1 <= applied), "the archiver gets no entries")
         self._position = applied if first_index > position + 1 else position + len(entries)
