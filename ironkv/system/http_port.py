@@ -59,7 +59,7 @@ class _HttpConnection(web.RequestHandler):
         super().__init__(server, loop=loop, logger=silent, access_log=None, auto_decompress=False)  # type: ignore[arg-type]
         self._failures = failures
         self.received = 0
-        """Bytes that have arrived since the connection was made."""
+        """Bytes that were passed to aiohttp since the connection was made."""
         self._input_max = INPUT_MAX
         self._excess = b""
         """The first bytes beyond the limit. Reading pauses after them, until the handler calls `allow_body`

@@ -200,7 +200,7 @@ def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
     def adapted(report: Report) -> tuple[StateMachine, int]:
         machine, term = replay(section, report)
         end_migration(machine.keyspace, options.program)
-        # Whoever names a backup file or a time asks for older data.
+        # A backup file or the option --at selects older data on purpose, so it needs no --accept-loss.
         wants_newest = isinstance(options.file, str) and options.at is None and not options.accept_loss
         one_shard.adapt(machine.keyspace, options, wants_newest=wants_newest)
         if options.reset_time:

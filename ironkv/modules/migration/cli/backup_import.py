@@ -9,6 +9,7 @@ send the keys. The state of an archive must be replayed, so all of it is in memo
 from __future__ import annotations
 
 import argparse
+from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from itertools import chain
 from typing import Final
@@ -54,7 +55,7 @@ LARGE_BYTES: Final = 256 << 10
 ARGUMENT_LIMITS: Final = ("proto-max-bulk-len", "client-query-buffer-limit")
 
 
-class BackupReading(RdbExtras):
+class BackupReading(RdbExtras, ABC):
     """Contents of a backup file or of an archive, which the subclasses provide as a series of keyspaces."""
 
     origin: str
@@ -75,8 +76,9 @@ class BackupReading(RdbExtras):
         self.longest_argument = 0
         """Bytes of the longest argument for a key that counts at least `LARGE_BYTES`."""
 
+    @abstractmethod
     def _parts(self) -> Iterator[Keyspace]:
-        raise NotImplementedError
+        """Yield keyspaces that together hold all keys. Only the last one has any tables."""
 
     def _take(self, part: Keyspace) -> None:
         """Measure the keys of a part, and copy its tables. Only the last part has any tables."""
