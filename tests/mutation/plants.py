@@ -159,8 +159,8 @@ PLANTS: Final = (
     Plant(
         "a pipeline is not charged for thawing",
         "server/admission.py",
-        "work += work_to_thaw(value)",
-        "work += 0",
+        "work[key] = work_to_thaw(value)",
+        "work[key] = 0",
         THAW_BUDGET,
     ),
     Plant(

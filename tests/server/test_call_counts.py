@@ -27,8 +27,8 @@ FORWARDED_CALLS = 204
 """Calls per SET on all three nodes, when 50 clients write through a follower."""
 REQUESTS = {"SET": "SET key value", "GET": "GET key", "EVAL": "EVAL return(redis.call('incr','count')) 0"}
 APPLICATIONS = {
-    "cache": 26, "sessions": 55, "rate limiter": 166, "queue": 100,
-    "leaderboard": 49, "events": 58, "counters": 122, "locks": 199,
+    "cache": 26, "sessions": 55, "rate limiter": 166, "queue": 88,
+    "leaderboard": 49, "events": 58, "counters": 111, "locks": 199,
 }  # fmt: skip
 """Calls per operation of multiplexing clients, on a single node."""
 GROWTH = 1.15

@@ -136,6 +136,18 @@ def test_every_key_of_a_write_is_charged(
     assert node.core.last_index - before >= 4
 
 
+def test_every_key_of_a_read_behind_a_write_is_charged(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = node.client()
+    client.ask(*(fill("SADD", f"s{number}") for number in range(FEEDS)))
+    node.cluster.advance(1_100)
+    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * work_to_thaw(stored(node.keyspace, b"s0")))
+    before = node.core.last_index
+    client.ask(*(line for number in range(FEEDS) for line in ("SET k v", f"SINTERCARD 1 s{number} LIMIT 1")))
+    assert node.core.last_index - before >= 4
+
+
 def test_a_pipeline_to_one_feed_gets_one_entry(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * work_to_thaw(stored(node.keyspace, b"k0")))
     before = node.core.last_index
