@@ -37,10 +37,19 @@ from ironkv.modules.search.state.indexer import (
     indexer_of,
     new_contents,
 )
-from ironkv.modules.search.state.indexes import INDEXED_DATABASE, INDEXES, IndexCatalog, IndexDefinition
+from ironkv.modules.search.state.indexes import (
+    INDEXED_DATABASE,
+    INDEXES,
+    DocumentType,
+    IndexCatalog,
+    IndexDefinition,
+)
 from ironkv.resp.quoting import c_text
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, Keyspace
+from ironkv.state.slots import slot_of
+from ironkv.state.types.packing import PackedValue
+from ironkv.state.types.values import Value
 
 if TYPE_CHECKING:
     from ironkv.modules.search.state.contents import IndexContents
@@ -134,8 +143,22 @@ def view_of(db: Database, name: bytes, *, apart_max: int | None = None) -> Index
         IndexView,  # only now that there are contents, see `import_engine`
     )
 
-    read = partial(document_at, indexed, definition.on)
+    read = partial(_load, indexed, definition.on)
     return IndexView(contents, read, changed, _indexer(keyspace).free_bytes)
+
+
+def _load(db: Database, on: DocumentType, key: bytes) -> Value | None:
+    """Return a document for a query, and thaw it so that the next query need not decompress it again.
+
+    A query may load every document. If it filled the budget for thawed values, it would push out the keys
+    that clients keep using, and the documents that it has just thawed. So it stops thawing at half of it.
+    """
+    value = document_at(db, on, key)
+    if type(value) is not PackedValue or not value.is_frozen or db.is_draft:
+        return value
+    if db.keyspace.thawed_bytes() >= db.keyspace.thawed_max // 2:
+        return value
+    return db.thaw(slot_of(key), key, value)
 
 
 def _catch_up(index: LocalIndex, indexer: Indexer) -> None:
