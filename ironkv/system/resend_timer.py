@@ -45,5 +45,9 @@ class ResendTimer:
         """
         if self._is_measuring:
             self.wait_ms = min(max(2 * (now - self._since), self._shortest_ms), self._longest_ms)
+        self.on_duplicate(now)
+
+    def on_duplicate(self, now: float) -> None:
+        """Start the wait again, because the link is busy with an answer that says nothing about its delay."""
         self._since = now
         self._is_measuring = False

@@ -419,13 +419,14 @@ class SnapshotReceiver:
         if manifest is None or manifest.index != index or peer != self._from or self._loading:
             return
         now = self._env.monotonic_ms()
-        self._timer.on_answer(now)  # even a duplicate shows that the link is busy, and not broken
         last = self._arrived[-1][0] if self._arrived else self._after
         if after != last or self._is_skipping:
             # A part was lost or repeated. The rest of a duplicate answer may fit again, but its end would
             # trigger a second fetch, and from then on all records would be sent twice.
             self._is_skipping = more == 2
+            self._timer.on_duplicate(now)
             return
+        self._timer.on_answer(now)
         for pair in pairs:
             key, record = unsealed(self._snapshots.path, pair, index)
             if key <= last:
