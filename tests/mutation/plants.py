@@ -1132,6 +1132,13 @@ PLANTS: Final = (
         ("tests/replication/peers/test_dead_links.py",),
     ),
     Plant(
+        "the time limits of a slow link do not grow",
+        "replication/peers/patience.py",
+        "min(2 * factor, FACTOR_MAX)",
+        "1",
+        ("tests/replication/peers/test_dead_links.py",),
+    ),
+    Plant(
         "a leader gives up followers behind a slow link",
         "raft/delivery.py",
         "if not (is_alive and owes_replies) or wait.breaks > BREAKS_MAX:",

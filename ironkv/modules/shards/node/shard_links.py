@@ -115,6 +115,7 @@ class ShardLinks:
             try:
                 while link.was_used and not link.closed.done():
                     link.was_used = False
+                    link.renew_limits()
                     await asyncio.wait([link.closed], timeout=IDLE_S)
             finally:
                 check.cancel()
@@ -143,8 +144,9 @@ class ShardLinks:
         resolver = self._links.resolver
         try:
             found = await resolver.resolve(host, accepts_stale=True)
+            timeout_s = HELLO_S * self._links.patience.factor(wire.ANY_SHARD)
             await resolver.connect(
-                found, port, lambda ip: link, timeout_s=HELLO_S, context=self._links.dialling_tls
+                found, port, lambda ip: link, timeout_s=timeout_s, context=self._links.dialling_tls
             )
         finally:
             self._dialling -= 1
@@ -176,6 +178,10 @@ class _ToShard(PeerLink):
         self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.was_used = False
         self._waiting: bytearray | None = bytearray()
+
+    @property
+    def _patience_name(self) -> str:
+        return wire.ANY_SHARD
 
     def send(self, frame: bytes, *, is_published: bool) -> None:
         self.was_used = True
