@@ -414,7 +414,7 @@ class RaftCore:
     def excuse_followers(self) -> None:
         """Give the followers more time to store entries, so that this leader does not step down.
 
-        A leader normally steps down if too many followers store no new entries for several seconds
+        A leader normally steps down if too many followers keep losing the entries that they are sent
         (delivery.py). That is pointless while no other leader could be elected, for example because most
         disks are full. Call this repeatedly for as long as that is so.
         """
@@ -858,7 +858,7 @@ class RaftCore:
         if now >= lead.quorum_lost_at():
             self._become_follower(self._hard.term, None, now)
             return
-        if blockers := lead.blockers(self.write_ms, now):
+        if blockers := lead.blockers(now):
             self._become_follower(self._hard.term, None, now)
             self.blockers = blockers
             # This node has the longest log, and votes are small messages, so it would often win again. But it

@@ -9,14 +9,13 @@ followers together are not a majority.
     the follower                                    does it count?
     has all entries, or is storing more of them     yes
     needs a snapshot                                yes: a new leader would only restart the snapshot transfer
-    is alive, but its replies are outstanding       yes: it is busy, or the entry is still on a slow link
-      the same, but its connection keeps breaking   only for `STORE_MS`: each break loses the entry in transit
-    answers heartbeats, but stores nothing          only for `STORE_MS`
-      the same, but the leader's disk is slow too   longer, by several times the leader's slowest write
+    is alive, but has not stored the next entry     yes: it is busy, or its link or its disk is slow
+      the same, but the entry keeps getting lost    only for `STORE_MS`
     shows no sign of life                           only for `AWAY_TIMEOUTS` election timeouts
     has a connection that carries no data           no, until `DEAD_LINK_MS` after that was detected
 
-If all disks are slow, no other leader could do better.
+An entry is lost if the connection breaks, or if the follower rejects a later heartbeat. A follower that has
+received the entry may take any time to store it, because its disk would be just as slow under another leader.
 
 Stepping down is always safe, so no safety guarantee depends on these rules.
 """
@@ -33,15 +32,9 @@ from ironkv.raft.progress import Progress
 from ironkv.raft.reads import Rounds
 
 STORE_MS: Final = 8_000.0
-"""Time in ms for which a follower may store nothing although entries are waiting for it."""
+"""Time in ms for which a follower may store nothing while its entries keep getting lost."""
 WRITTEN_PER_MS: Final = 16 << 10
 """Bytes per ms that a slow but healthy disk writes. A large write gets extra time at this throughput."""
-SAME_DISK_RATIO: Final = 6
-"""Factor by which the times for storing an entry may differ between two nodes whose disks are equally slow.
-
-Most journal writes take one fsync. But a checkpoint takes up to four, each node makes its checkpoints at
-other moments, and the entry may have to wait for a write that is already running.
-"""
 DEAD_LINK_MS: Final = 6_000.0
 """Time in ms for which a follower counts as unreachable after its connection was found to carry no data.
 
@@ -51,8 +44,8 @@ between do not make the follower look healthy.
 """
 AWAY_TIMEOUTS: Final = 4
 """Election timeouts of silence after which a follower counts as unreachable, even if it is connected."""
-BREAKS_MAX: Final = 2
-"""Broken connections that are tolerated while the leader waits for a follower to store the next entry."""
+LOSSES_MAX: Final = 2
+"""Losses of entries that are tolerated while the leader waits for a follower to store the next entry."""
 
 
 @dataclass(slots=True)
@@ -66,9 +59,7 @@ class _Wait:
     Once the follower has answered a later heartbeat, the entry cannot be merely queued on a slow link.
     """
     waited_ms: float = 0.0
-    breaks: int = 0
-    own_write_ms: float = 0.0
-    """Duration of the leader's slowest journal write during the wait."""
+    losses: int = 0
 
 
 class DeliveryWatch:
@@ -90,10 +81,10 @@ class DeliveryWatch:
         self._listening_since = now
         """End of this node's last pause, during which it could hear no follower."""
 
-    def on_break(self, peer: str) -> None:
-        """Count a broken connection to a follower."""
+    def on_loss(self, peer: str) -> None:
+        """Count a broken connection or a rejection, after which a follower's entries must be sent again."""
         if peer in self._waits:
-            self._waits[peer].breaks += 1
+            self._waits[peer].losses += 1
 
     def on_dead_link(self, peer: str, now: float) -> None:
         """Record that a link to or from a follower has carried no data, although the follower is alive."""
@@ -108,11 +99,11 @@ class DeliveryWatch:
         index, waited_ms = self._last_waits.get(peer, (0, 0.0))
         return waited_ms if self._followers[peer].match <= index else 0.0
 
-    def unreached(self, entry_bytes: int, own_write_ms: float, now: float) -> list[str]:
+    def unreached(self, entry_bytes: int, now: float) -> list[str]:
         """Return the followers that no longer count toward the majority, according to the table above.
 
         Call this at least once per election timeout. `entry_bytes` is the size of the oldest uncommitted
-        entry, because followers get more time to store a large one. `own_write_ms` is `RaftCore.write_ms`.
+        entry, because followers get more time to store a large one.
         """
         passed_ms = now - self._checked
         self._checked = now
@@ -122,16 +113,14 @@ class DeliveryWatch:
         limit_ms = STORE_MS + self._timeout_ms + entry_bytes / WRITTEN_PER_MS
         found = []
         for peer, progress in self._followers.items():
-            waited_ms = self._extend_wait(peer, progress, passed_ms, own_write_ms, now)
+            waited_ms = self._extend_wait(peer, progress, passed_ms, now)
             silent_ms = now - max(progress.heard, progress.alive, self._listening_since)
             is_away = silent_ms > AWAY_TIMEOUTS * self._timeout_ms
             if waited_ms > limit_ms or is_away or now < self._dead_until.get(peer, -inf):
                 found.append(peer)
         return found
 
-    def _extend_wait(
-        self, peer: str, progress: Progress, passed_ms: float, own_write_ms: float, now: float
-    ) -> float:
+    def _extend_wait(self, peer: str, progress: Progress, passed_ms: float, now: float) -> float:
         """Add `passed_ms` to the wait for a follower, and return the ms that slowness does not explain."""
         if progress.match == self._log.last_index or progress.next < self._log.first_index:
             self._waits.pop(peer, None)
@@ -142,10 +131,7 @@ class DeliveryWatch:
         recently = now - self._timeout_ms
         is_alive = max(progress.heard, progress.alive) > recently
         owes_replies = progress.round <= wait.round or progress.heard < recently
-        if not (is_alive and owes_replies) or wait.breaks > BREAKS_MAX:
+        if not (is_alive and owes_replies) or wait.losses > LOSSES_MAX:
             wait.waited_ms += passed_ms
         self._last_waits[peer] = self._log.last_index, wait.waited_ms
-        wait.own_write_ms = max(wait.own_write_ms, own_write_ms)
-        if wait.breaks > BREAKS_MAX:
-            return wait.waited_ms
-        return wait.waited_ms - SAME_DISK_RATIO * wait.own_write_ms
+        return wait.waited_ms if wait.losses > LOSSES_MAX else 0.0

@@ -20,7 +20,7 @@ from typing import Final
 from ironkv.errors import DamagedEntry
 from ironkv.raft.config import NoSuccessor, Overloaded, RaftConfig, Transferring
 from ironkv.raft.configuration import ChangeLater, ChangeRefused, Configuration, Members
-from ironkv.raft.delivery import AWAY_TIMEOUTS, SAME_DISK_RATIO, STORE_MS, DeliveryWatch
+from ironkv.raft.delivery import AWAY_TIMEOUTS, STORE_MS, DeliveryWatch
 from ironkv.raft.log import ENTRY_OVERHEAD, Log, size_of
 from ironkv.raft.messages import (
     BATCH,
@@ -41,6 +41,12 @@ from ironkv.raft.reads import LEASE_FRACTION, ReadQueue, Rounds, WaitingRead
 TRANSFER_ROUNDS: Final = 1 << 20
 """Round numbers that a leadership transfer reserves. No transfer lasts long enough to use them all."""
 
+SAME_DISK_RATIO: Final = 6
+"""Factor by which the times for storing an entry may differ between two nodes whose disks are equally slow.
+
+Most journal writes take one fsync. But a checkpoint takes up to four, each node makes its checkpoints at
+other moments, and the entry may have to wait for a write that is already running.
+"""
 EARLY_MS: Final = 2.0
 """Time in ms by which a heartbeat may be early. Timers of an event loop are up to a millisecond early."""
 
@@ -330,7 +336,10 @@ class Leader:
         if reply.match is None:
             # Version 0.7.0 rejects an Append of an earlier term without a hint, but with that term's round.
             round_number = reply.round if reply.hint_index else 0
+            next_before = progress.next
             progress.rejected(self._log.last_with_term_up_to(reply.hint_term, reply.hint_index), round_number)
+            if progress.next < next_before:
+                self.delivery.on_loss(reply.sender)
         if progress.round < reply.round <= self.rounds.number and not progress.is_rolled_back:
             if reply.match is not None and reply.match >= max(self.first_of_term, progress.next):
                 self._challenge(reply.sender, reply.match)
@@ -412,7 +421,7 @@ class Leader:
     def peer_lost(self, peer: str, now: float) -> None:
         progress = self.followers[peer]
         if not progress.lost:
-            self.delivery.on_break(peer)
+            self.delivery.on_loss(peer)
         progress.lost = True
         progress.probe(progress.next)
         if self.transfer is not None and self.transfer.target == peer:
@@ -601,10 +610,10 @@ class Leader:
         since = max(self.rounds.unanswered_since(), present)
         return since + self._config.election_timeout_ms + self._paused_ms
 
-    def blockers(self, own_write_ms: float, now: float) -> list[str]:
+    def blockers(self, now: float) -> list[str]:
         """Return the voters that get no entries (delivery.py), if there is no majority without them."""
         entry_bytes = self._uncommitted[0][1] if self._uncommitted else 0
-        unreached = self.delivery.unreached(entry_bytes, own_write_ms, now)
+        unreached = self.delivery.unreached(entry_bytes, now)
         if not unreached:
             return []
         voters = self._members.voters

@@ -1029,7 +1029,7 @@ PLANTS: Final = (
     Plant(
         "a leader that cannot commit does not step down",
         "raft/core.py",
-        "if blockers := lead.blockers(self.write_ms, now):",
+        "if blockers := lead.blockers(now):",
         "if blockers := []:",
         DELIVERY,
     ),
@@ -1048,9 +1048,9 @@ PLANTS: Final = (
         SLOW_DISKS,
     ),
     Plant(
-        "a leader steps down although its own disk is just as slow",
+        "a leader steps down because the disks of its followers are slow",
         "raft/delivery.py",
-        "return wait.waited_ms - SAME_DISK_RATIO * wait.own_write_ms",
+        "return wait.waited_ms if wait.losses > LOSSES_MAX else 0.0",
         "return wait.waited_ms",
         SLOW_DISKS,
     ),
@@ -1139,10 +1139,10 @@ PLANTS: Final = (
         ("tests/replication/peers/test_dead_links.py",),
     ),
     Plant(
-        "a leader gives up followers behind a slow link",
-        "raft/delivery.py",
-        "if not (is_alive and owes_replies) or wait.breaks > BREAKS_MAX:",
-        "if True:",
+        "a leader takes entries that keep getting lost for a slow disk",
+        "raft/leader.py",
+        "if progress.next < next_before:",
+        "if False:",
         DELIVERY,
     ),
     Plant(

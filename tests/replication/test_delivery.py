@@ -136,15 +136,13 @@ def test_a_link_with_a_long_backlog_is_waited_for(cluster: Cluster, leader: Virt
     assert client.take() == [b"OK"]
 
 
-@pytest.mark.parametrize(("stalled_ms", "stays"), [(7_000, True), (9_000, False)])
-def test_followers_whose_disks_hang_are_given_up(
-    cluster: Cluster, leader: VirtualNode, stalled_ms: int, stays: bool
-) -> None:
+def test_followers_whose_disks_hang_are_waited_for(cluster: Cluster, leader: VirtualNode) -> None:
+    """No other leader could be elected without one of these disks."""
     for follower in cluster.followers():
         follower.finish = lambda: False  # type: ignore[method-assign]
     leader.client().ask("SET k v")
-    answer_probes(cluster, stalled_ms)
-    assert leader.leading is stays
+    answer_probes(cluster, 30_000)
+    assert leader.client().ask("GET k") == [None]
 
 
 def test_a_follower_that_cannot_store_the_term_does_not_pass_for_busy(

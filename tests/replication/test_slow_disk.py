@@ -134,6 +134,24 @@ def test_a_leader_stays_while_all_disks_are_slow(
     assert "is slow: a write takes" in caplog.text
 
 
+@pytest.mark.parametrize("fast", ["the leader", "a follower", "the leader, and a follower is down"])
+def test_one_fast_disk_and_two_very_slow_ones_keep_serving(
+    cluster: Cluster, leader: VirtualNode, fast: str
+) -> None:
+    follower = cluster.followers()[0]
+    fast_node = follower if fast == "a follower" else leader
+    if fast.endswith("down"):
+        cluster.crash(follower.id)
+    slow_down(cluster, lambda node: 0 if node is fast_node else 12_000)
+    leader.client().send("SET k v")
+    cluster.advance(60_000)
+    term = fast_node.core.term
+    client = fast_node.client().send("INCR n")
+    cluster.advance(25_000)
+    assert client.take() == [1]
+    assert (fast_node.leading, fast_node.core.term) == (True, term)
+
+
 @pytest.mark.parametrize(("follower_ms", "stays"), [(0, False), (400, False), (2_900, True)])
 def test_a_slow_leader_hands_over_only_to_a_much_faster_follower(
     cluster: Cluster, leader: VirtualNode, follower_ms: int, stays: bool
