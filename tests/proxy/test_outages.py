@@ -166,6 +166,26 @@ def test_a_request_that_a_leader_has_held_for_long_outlasts_the_outage(make_clus
     assert outage.end() == [1]
 
 
+@pytest.mark.parametrize("way", ["proxy", "leader"])
+def test_requests_wait_until_the_new_leader_has_committed_an_entry(make_cluster: Maker, way: str) -> None:
+    """The node that restores the majority is slow to store the entry, as if it first needed a snapshot."""
+    outage = Outage(make_cluster, way)
+    cluster = outage.cluster
+    reader = outage.connect()
+    outage.begin()
+    assert outage.codes("INCR n") == []
+    reader.send("GET k")
+    cluster.boot("node3")
+    cluster.automatic_disk = False
+    while not any(node.leading for node in cluster.nodes.values()):
+        for node in cluster.nodes.values():
+            node.finish()
+        cluster.advance(10)
+    assert outage.codes(ms=12_000) + reader.take() == []
+    cluster.automatic_disk = True
+    assert outage.codes(ms=1_000) + reader.take() == [1, b"v"]
+
+
 def test_each_new_leader_gets_the_whole_failover_timeout(make_cluster: Maker) -> None:
     outage = Outage(make_cluster, "proxy")
     assert outage.proxy is not None

@@ -42,7 +42,7 @@ class LeaderWatch:
         """Let `elapsed_s` seconds pass. The node calls this in each turn of its periodic timer."""
         self.now_s += elapsed_s
         if self._links.is_transferring:  # the answer for a request may be stuck behind a large message
-            self._timer.restart(self.now_s)
+            self.restart_timeout()
         term, leader = self._known()
         if leader is not None:
             self._timer.note_leader(term, self.now_s)
@@ -51,6 +51,10 @@ class LeaderWatch:
             self._asked_at_s = self.now_s
             for peer in filter(self._links.online, sorted(self._links.peers)):
                 self._channel.send(peer, [messages.ASK_LEADER])
+
+    def restart_timeout(self) -> None:
+        """Let the failover timeout of all waiting requests begin anew, because the cluster is only slow."""
+        self._timer.restart(self.now_s)
 
     def _on_question(self, peer: str, message: messages.Message) -> None:
         term, leader = self._known()
