@@ -20,6 +20,7 @@ from bench import (
     durable,
     failover,
     headline,
+    history,
     job_queues,
     join_under_load,
     json_documents,
@@ -27,6 +28,7 @@ from bench import (
     overload,
     pauses,
     proxy_connections,
+    regression,
     restart,
     search,
     summary,
@@ -38,9 +40,9 @@ from bench.report import Report
 from ironkv.storage.disk_space import filesystem
 
 SECTIONS = (
-    "headline", "workloads", "ways", "durable", "jobs", "proxy", "memory", "pauses", "commands", "sizes",
-    "cost", "failover", "join", "replay", "connections", "json", "documents", "search", "limits", "busy",
-    "faults",
+    "regression", "headline", "workloads", "ways", "durable", "jobs", "proxy", "memory", "pauses", "commands",
+    "sizes", "cost", "failover", "join", "replay", "connections", "json", "documents", "search", "limits",
+    "busy", "faults",
 )  # fmt: skip
 NOT_IN_ALL = frozenset({"jobs", "faults"})
 """Sections that need the packages of the tests, and so are not a part of `all`."""
@@ -56,6 +58,8 @@ def main(arguments: Sequence[str]) -> int:
         parser.error("the tables of the documentation need all rows: omit --only")
     if "docs" in options.sections and options.clients != ways.CLIENTS:
         parser.error(f"the tables of the documentation are for {ways.CLIENTS} clients: omit --clients")
+    if options.plant < 0:
+        parser.error("--plant must not be negative")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that all servers are stopped
     log = _narrator()
     parent = disk_directory(options.data_dir)
@@ -73,24 +77,29 @@ def main(arguments: Sequence[str]) -> int:
         wanted = set(summary.SECTIONS)
     for section in (s for s in SECTIONS if s in wanted):
         log(f"== {section}")
-        _measure(section, report, parent, options.only, options.clients, log)
+        _measure(section, report, parent, options, log)
         report.write_json(out / "bench.json")
     if "docs" in options.sections:
         log(f"updated: {', '.join(summary.update(report))}")
     text = report.text()
     (out / "bench.md").write_text(text + "\n")
     print(f"\n{text}\n\nwritten: {out}/bench.json, bench.md")
-    return 0 if report.is_met() else 1
+    return 1 if report.failures() else 0
 
 
 def _measure(
-    section: str, report: Report, parent: Path, only: str, clients: int, log: Callable[[str], None]
+    section: str, report: Report, parent: Path, options: argparse.Namespace, log: Callable[[str], None]
 ) -> None:
     def is_wanted(name: str) -> bool:
-        return re.search(only, name, re.IGNORECASE) is not None
+        return re.search(options.only, name, re.IGNORECASE) is not None
 
     quick = report.quick
     match section:
+        case "regression":
+            pairs = regression.QUICK_PAIRS if quick else regression.PAIRS
+            report.regression = regression.measure(
+                parent, options.against, pairs, options.plant, is_wanted, log
+            )
         case "headline":
             report.headline = headline.measure(parent, report.rounds, 4_000 if quick else 60_000, log)
         case "workloads":
@@ -99,7 +108,7 @@ def _measure(
             )
         case "ways":
             report.ways = ways.measure(
-                parent, report.rounds, 1_600 if quick else 3_200, clients, is_wanted, log
+                parent, report.rounds, 1_600 if quick else 3_200, options.clients, is_wanted, log
             )
         case "durable":
             report.durable = durable.measure(parent, report.rounds, 2_000 if quick else 20_000, log)
@@ -158,8 +167,9 @@ def _narrator() -> Callable[[str], None]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="tools/bench",
-        description="Compare a new three-node cluster with a local redis-server, in about an hour."
-        " The exit status is 0 if every result reaches its minimum.",
+        description="Compare IronKV with redis-server and with its previous version, in about an hour."
+        " The exit status is 1 after an error or a lost write, or if the section regression finds that this"
+        " tree costs more than the previous version. Goals that are not reached fail nothing.",
     )
     parser.add_argument(
         "sections",
@@ -181,7 +191,22 @@ def _parser() -> argparse.ArgumentParser:
         metavar="N",
         help=f"plain clients of ways ({ways.CLIENTS})",
     )
-    parser.add_argument("--rounds", type=int, help="rounds of which the median is reported (3)")
+    parser.add_argument(
+        "--rounds", type=int, help="rounds of which the median is reported (3); not for regression"
+    )
+    parser.add_argument(
+        "--against",
+        default=history.PREVIOUS_COMMIT,
+        metavar="COMMIT",
+        help="commit that regression compares with (that of the previous version)",
+    )
+    parser.add_argument(
+        "--plant",
+        type=float,
+        default=0,
+        metavar="PERCENT",
+        help="let this tree waste so much CPU time in regression, to show that the verdict can fail",
+    )
     parser.add_argument(
         "--out", type=Path, default=Path("bench-results"), help="directory for the results (bench-results/)"
     )

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from bench.targets import Target
+from bench.goals import Goal
 from ironkv.admin.client.connection import Argument, Client, ErrorReply
 from ironkv.testing import Cluster, Node
 
@@ -25,8 +25,7 @@ SETTINGS: Final = {"server": {"enable_debug_command": "local"}}
 """Settings that allow DEBUG SLEEP."""
 LONGER_WRITES: Final = {"limits": {"max_write_work_ms": 10_000}}
 """Sorting a million elements takes about 5 s on a 2 GHz Xeon, so the default limit would abort some runs."""
-ELECTIONS: Final = Target("elections caused by heavy commands", 0, 0, smaller_is_better=True)
-ERRORS: Final = Target("errors of these commands and of other clients", 0, 0, smaller_is_better=True)
+ELECTIONS: Final = Goal("elections caused by heavy commands", 0)
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,18 +24,18 @@ import hiredis
 from bench.connections import DESCRIPTORS_BESIDE, descriptors
 from bench.cost import Server
 from bench.driver import TIMEOUT_S, chunk_of
+from bench.goals import Goal
 from bench.key_sizes import GROWTH_MAX, Times
 from bench.servers import redis
-from bench.targets import Target
 from ironkv import testing
 
 COUNTS: Final = (10, 5_000)
 REPEATS: Final = 20
 """Requests of one measurement."""
 ADDED_AT_ONCE: Final = 100
-PAUSE_S: Final = 0.5
-"""Seconds before a measurement that shows growth is repeated."""
-GROWING: Final = Target("requests that grow with a crowd, but not in redis", 0, 0, "", True)
+SETTLE_S: Final = 0.5
+"""Seconds for the snapshot that adding the larger crowd may have started."""
+GROWING: Final = Goal("requests that grow with a crowd, but not in redis", 0)
 
 CONNECT: Final = "(connect)"
 """Stands for a new connection that sends PING and closes."""
@@ -311,16 +311,10 @@ def _times(
     start: Callable[[Path, ExitStack], Server], parent: Path, crowd: Crowd, rounds: int
 ) -> list[Times]:
     """Return the times of the common probes, and then those of the crowd's own."""
-    found = []
     with ExitStack() as closing:
         few, many = (_Bench(start(parent, closing), crowd, count, closing) for count in COUNTS)
-        for probe in (*COMMON, *crowd.probes):
-            times = _in_turns(few, many, probe, rounds)
-            if times.growth > GROWTH_MAX:  # a snapshot of the larger crowd may have disturbed it
-                time.sleep(PAUSE_S)
-                times = _in_turns(few, many, probe, rounds)
-            found.append(times)
-    return found
+        time.sleep(SETTLE_S)
+        return [_in_turns(few, many, probe, rounds) for probe in (*COMMON, *crowd.probes)]
 
 
 def measure(
@@ -344,8 +338,8 @@ def measure(
     return sorted(results, key=lambda result: -result.own.growth)
 
 
-def stats(results: list[Result]) -> list[tuple[Target, float]]:
-    """Return the target with its value. Documented exceptions do not count."""
+def goals(results: list[Result]) -> list[tuple[Goal, float]]:
+    """Return the goal with its value. Documented exceptions do not count."""
     return [(GROWING, sum(each.grows and not each.probe.exception for each in results))] if results else []
 
 

@@ -15,10 +15,10 @@ from random import Random
 from statistics import median
 from typing import Final, NamedTuple
 
-from bench.cost import ROUNDS_MAX, Server
+from bench.cost import Server
 from bench.driver import Driver, Request, chunk_of
+from bench.goals import Goal
 from bench.servers import FSYNC_ALWAYS, redis
-from bench.targets import Target
 from ironkv import testing
 from ironkv.admin.client.connection import Client
 
@@ -31,9 +31,9 @@ ROUND_US: Final = 20_000
 """CPU time of the node above which a round has fewer requests than connections."""
 RATIO_MAX: Final = 10
 GROWTH_MAX: Final = 3
-CLIFFS: Final = Target(
-    f"requests that take over {RATIO_MAX} times as long as in redis, or grow", 0, 0, "", True
-)
+CLIFFS: Final = Goal(f"requests that take over {RATIO_MAX} times as long as in redis, or grow", 0)
+ROUNDS_FACTOR: Final = 3
+"""Multiple of the usual number of rounds. A round here takes only milliseconds, and varies by a third."""
 
 
 class Case(NamedTuple):
@@ -186,20 +186,12 @@ class _Bench:
 def _measure_size(bench: _Bench, results: list[Result], size: str, rounds: int) -> None:
     """Enter the median times for one size into the results.
 
-    The rounds of a case lie far apart, so that a node's background work distorts only one of them. A round
-    takes only milliseconds, and varies by a third. So a case gets further rounds while it exceeds a limit.
+    The rounds of a case lie far apart, so that a node's background work distorts only one of them.
     """
-    times: list[list[tuple[float, float]]] = [[] for _ in results]
-    for turn in range(ROUNDS_MAX * rounds):
-        for result, so_far in zip(results, times, strict=True):
-            if turn >= rounds:
-                own_us, its_us = result.us[size]
-                grows = len(result.us) == len(SIZES) and result.grows
-                if result.case.exception or (own_us <= RATIO_MAX * its_us and not grows):
-                    continue
-            so_far.append(bench.measure(result.case))
-            own_us, its_us = map(median, zip(*so_far, strict=True))
-            result.us[size] = own_us, its_us
+    times = [[bench.measure(result.case) for result in results] for _ in range(ROUNDS_FACTOR * rounds)]
+    for result, of_case in zip(results, zip(*times, strict=True), strict=True):
+        own_us, its_us = map(median, zip(*of_case, strict=True))
+        result.us[size] = own_us, its_us
 
 
 def measure(
@@ -226,8 +218,8 @@ def measure(
     return sorted(results, key=lambda result: -result.worst)
 
 
-def stats(results: list[Result]) -> list[tuple[Target, float]]:
-    """Return the target with its value. Documented exceptions do not count."""
+def goals(results: list[Result]) -> list[tuple[Goal, float]]:
+    """Return the goal with its value. Documented exceptions do not count."""
     return [(CLIFFS, sum(each.is_cliff and not each.case.exception for each in results))] if results else []
 
 

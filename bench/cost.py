@@ -19,29 +19,23 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
+from bench.goals import Goal
 from bench.servers import FSYNC_ALWAYS, TITLES, benchmark_program, preload, redis
-from bench.targets import Target
 from bench.throughput import Run, Workload, run
 from ironkv.testing import Cluster, free_ports, wait_for
 
 IRONKV = "ironkv"
 FLOOR = "floor"
 REDIS = "redis-always"
-LIMITS: Final = {
-    Workload(1, 1, "SET"): ((2.6, 1.4), (0.23, 0.36)),
-    Workload(1, 50, "SET"): ((2.3, 1.3), (0.30, 0.50)),
-    Workload(1, 200, "SET"): ((2.1, 1.2), (0.38, 0.75)),
-    Workload(16, 50, "SET"): ((2.0, 1.2), (0.27, 0.58)),
-    Workload(1, 50, "GET"): ((1.7, 1.1), (0.68, 0.95)),
-    Workload(16, 50, "GET"): ((1.7, 1.1), (0.39, 0.95)),
+GOALS: Final = {
+    Workload(1, 1, "SET"): (1.4, 0.36),
+    Workload(1, 50, "SET"): (1.3, 0.50),
+    Workload(1, 200, "SET"): (1.2, 0.75),
+    Workload(16, 50, "SET"): (1.2, 0.58),
+    Workload(1, 50, "GET"): (1.1, 0.95),
+    Workload(16, 50, "GET"): (1.1, 0.95),
 }
-"""Targets by workload: CPU time to the floor, and rate to Redis, each (at least, aim).
-
-These ratios vary by a quarter between runs on a shared machine. So each minimum leaves a margin of 10 to 20 %
-to the worst run of versions 0.6 and 0.7, which cost the same. `bench.cost_check` notices smaller regressions.
-"""
-ROUNDS_MAX: Final = 5
-"""Maximum number of rounds of a workload, as a multiple of the usual number."""
+"""Goals by workload: CPU time to the floor, and rate to Redis."""
 CALIBRATION: Final = 400
 """Requests per pipelined command of the run that determines the length of the others."""
 
@@ -55,12 +49,19 @@ class Server:
 
     def cpu_us(self) -> float:
         """Return the CPU time of all threads so far, in µs."""
-        total = 0
+        return sum(int(text.split()[0]) for text in self._files_of_threads("schedstat")) / 1000
+
+    def is_asleep(self) -> bool:
+        """Return whether no thread runs, waits for a core, or waits for the disk."""
+        return all(
+            text.rpartition(b")")[2].split()[0] not in b"RD" for text in self._files_of_threads("stat")
+        )
+
+    def _files_of_threads(self, name: str) -> Iterator[bytes]:
         for process in self.processes:
             for task in Path(f"/proc/{process}/task").iterdir():
                 with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the thread has ended
-                    total += int((task / "schedstat").read_text().split()[0])
-        return total / 1000
+                    yield (task / name).read_bytes()
 
 
 @dataclass(slots=True)
@@ -87,24 +88,16 @@ class Cost:
 
 
 def measure(parent: Path, rounds: int, seconds: float, log: Callable[[str], None]) -> dict[Workload, Cost]:
-    """Run each workload against all three servers in turns, for about `seconds` each.
-
-    The median of a few rounds is uncertain. So a workload gets further rounds while it misses a minimum, and
-    the median of all its rounds counts.
-    """
+    """Run each workload against all three servers in turns, for about `seconds` each."""
     program = benchmark_program()
-    costs = {workload: Cost() for workload in LIMITS}
+    costs = {workload: Cost() for workload in GOALS}
     with servers(parent) as running:
         for workload, cost in costs.items():
             requests = {}
             for name, server in running.items():
                 first = run(program, server.port, workload, CALIBRATION * workload.pipeline)
                 requests[name] = max(CALIBRATION, int(first.per_second * seconds))
-            for turn in range(ROUNDS_MAX * rounds):
-                if turn >= rounds and all(
-                    target.is_met(figure) for target, figure in stats({workload: cost})
-                ):
-                    break
+            for _ in range(rounds):
                 for name, server in running.items():
                     done = run_measured(program, server, workload, requests[name])
                     cost.rounds.setdefault(name, []).append(done)
@@ -119,14 +112,16 @@ def run_measured(program: str, server: Server, workload: Workload, requests: int
     return done, (server.cpu_us() - before) / requests
 
 
-def stats(costs: dict[Workload, Cost]) -> list[tuple[Target, float]]:
-    """Return the targets with their values."""
+def goals(costs: dict[Workload, Cost]) -> list[tuple[Goal, float]]:
+    """Return the goals with their values."""
     found = []
     for workload, cost in costs.items():
-        cpu, rate = LIMITS[workload]
+        cpu, rate = GOALS[workload]
         name = f"{workload}, CPU time to the floor"
-        found.append((Target(name, *cpu, smaller_is_better=True), cost.cpu_ratio()))
-        found.append((Target(f"{workload}, rate to redis fsync always", *rate), cost.rate_ratio()))
+        found.append((Goal(name, cpu), cost.cpu_ratio()))
+        found.append(
+            (Goal(f"{workload}, rate to redis fsync always", rate, is_minimum=True), cost.rate_ratio())
+        )
     return found
 
 
@@ -147,24 +142,17 @@ def _listens(port: int) -> bool:
 
 
 @contextlib.contextmanager
-def servers(parent: Path, *, floor: bool = True, with_redis: bool = True) -> Iterator[dict[str, Server]]:
+def servers(parent: Path) -> Iterator[dict[str, Server]]:
     """Run an IronKV cluster, the floor and redis-server, all with the same keys."""
-    with contextlib.ExitStack() as running:
-        found = {IRONKV: running.enter_context(ironkv(parent))}
-        if floor:
-            found[FLOOR] = running.enter_context(_floor(parent))
-        if with_redis:
-            other = running.enter_context(redis(parent, *FSYNC_ALWAYS))
-            found[REDIS] = Server(other.port(), [other.process])
-            preload(other.port())
-        yield found
+    with ironkv(parent) as own, _floor(parent) as floor, redis(parent, *FSYNC_ALWAYS) as other:
+        preload(other.port())
+        yield {IRONKV: own, FLOOR: floor, REDIS: Server(other.port(), [other.process])}
 
 
 @contextlib.contextmanager
-def ironkv(parent: Path, code: Path | None = None, *, is_filled: bool = True) -> Iterator[Server]:
-    """Run a cluster with the code of this tree, or with that in the directory `code`."""
-    environment = {"PYTHONPATH": str(code)} if code is not None else {}
-    with Cluster(3, parent=parent, environment=environment) as cluster:
+def ironkv(parent: Path, *, is_filled: bool = True) -> Iterator[Server]:
+    """Run a cluster of three nodes."""
+    with Cluster(3, parent=parent) as cluster:
         leader = cluster.wait_for_leader()
         nodes = sorted(cluster.nodes, key=lambda node: node.port != leader.port)
         processes = [process.pid for node in nodes if (process := node.process())]

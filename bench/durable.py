@@ -16,8 +16,8 @@ from typing import Final
 
 from bench.cost import ironkv
 from bench.driver import Driver, chunk_of
+from bench.goals import Goal
 from bench.servers import FSYNC_ALWAYS, KEYS, VALUE_BYTES, redis
-from bench.targets import Target
 from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.testing import wait_for
 
@@ -84,11 +84,11 @@ def measure(parent: Path, rounds: int, requests: int, log: Callable[[str], None]
     return found
 
 
-def stats(found: dict[int, Rates]) -> list[tuple[Target, float]]:
-    """Return the targets with their values."""
+def goals(found: dict[int, Rates]) -> list[tuple[Goal, float]]:
+    """Return the goals with their values."""
     return [
         (
-            Target(f"SET, {clients} connections, to replicated redis with WAITAOF", 0.9, 1.2),
+            Goal(f"SET, {clients} connections, to replicated redis with WAITAOF", 1.2, is_minimum=True),
             median(rates.ratios),
         )
         for clients, rates in found.items()

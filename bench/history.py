@@ -6,8 +6,12 @@ import io
 import subprocess
 import zipfile
 from pathlib import Path
+from typing import Final
 
 from bench.machine import ROOT
+
+PREVIOUS_COMMIT: Final = "606c761def4c50a412a247695dd30fb1012bd800"
+"""Commit of the previous minor version, which `tests/upgrade/__init__.py` names."""
 
 
 def extract(commit: str, directory: Path) -> bool:

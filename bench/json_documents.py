@@ -12,14 +12,13 @@ from typing import Final, NamedTuple
 
 from bench.cost import Server
 from bench.driver import Driver, Request, chunk_of
-from bench.targets import Target
+from bench.goals import Goal
 from ironkv.admin.client.connection import Client, info
 from ironkv.testing import Cluster
 
-# Side by side, versions 0.6 and 0.7 measure 2.7 to 4.0 for JSON.SET, and mostly 1.2 to 1.6 for JSON.GET.
-SETTING: Final = Target("CPU time of JSON.SET of 1 kB, to SET", 4, 1.5, "", True)
-GETTING: Final = Target("CPU time of JSON.GET of 1 kB, to GET", 1.9, 1.2, "", True)
-MEMORY: Final = Target("memory of a small document, beyond 1.15 × its text", 200, 150, " B", True)
+SETTING: Final = Goal("CPU time of JSON.SET of 1 kB, to SET", 1.5)
+GETTING: Final = Goal("CPU time of JSON.GET of 1 kB, to GET", 1.2)
+MEMORY: Final = Goal("memory of a small document, beyond 1.15 × its text", 150, " B")
 
 CLIENTS: Final = 50
 KEYS: Final = 1_000
@@ -27,7 +26,7 @@ ROUNDS: Final = 5
 RECORDS: Final = (12, 120, 1_200, 12_000, 48_000)
 """Records of documents from 1 kB to just below the default limit of 4 MB."""
 
-Figures = list[tuple[Target, float]]
+Figures = list[tuple[Goal, float]]
 
 
 class SizeCosts(NamedTuple):
@@ -59,7 +58,7 @@ def _started(parent: Path) -> Iterator[tuple[Server, Client]]:
 
 
 def measure(parent: Path, quick: bool, log: Callable[[str], None]) -> Figures:
-    """Measure the figures that have targets. Times are CPU time of all threads of the node."""
+    """Measure the figures that have goals. Times are CPU time of all threads of the node."""
     with _started(parent) as (server, _):
         figures = _beside_strings(server, 2_000 if quick else 20_000, log)
     with _started(parent) as (_, client):

@@ -17,8 +17,8 @@ from typing import Any, Final, NamedTuple
 from bench.commands import Case, cases, request_of, values_of
 from bench.cost import Server
 from bench.driver import Driver, Request, chunk_of
+from bench.goals import Goal
 from bench.servers import redis
-from bench.targets import Target
 from ironkv import testing
 from ironkv.admin.client.connection import Client, ErrorReply
 
@@ -28,7 +28,7 @@ STRING_BYTES: Final = (10_000, 12_000_000)
 GROWTH_MAX: Final = 2
 REDIS_GROWTH_MAX: Final = 3
 """Growth above which a request is not cheap in Redis either. IronKV is then spared that request."""
-GROWING: Final = Target("requests that grow with their key, but not in redis", 0, 0, "", True)
+GROWING: Final = Goal("requests that grow with their key, but not in redis", 0)
 
 SMALL_WRITES: Final = {
     "string": ["SETRANGE string 0 {i}"],
@@ -145,8 +145,6 @@ def _compare(own: _Bench, its: _Bench, case: Case, numbers: Iterator[range]) -> 
     """Yield the results alone and in a script, unless the request grows in Redis."""
     for is_scripted in False, True:
         result = _attempt(own, its, case, is_scripted, next(numbers))
-        if result is None or result.grows:  # a snapshot or another process may have disturbed it
-            result = _attempt(own, its, case, is_scripted, next(numbers))
         if result is None:
             return
         yield result
@@ -179,8 +177,8 @@ def measure(
     return sorted(results, key=lambda result: -result.own.growth)
 
 
-def stats(results: list[Result]) -> list[tuple[Target, float]]:
-    """Return the target with its value. Documented exceptions do not count."""
+def goals(results: list[Result]) -> list[tuple[Goal, float]]:
+    """Return the goal with its value. Documented exceptions do not count."""
     return [(GROWING, sum(each.grows and not each.case.exception for each in results))] if results else []
 
 

@@ -15,23 +15,16 @@ from typing import Final
 
 from bench import feature_cost, misbehaving_clients
 from bench.connections import DESCRIPTORS_BESIDE, ROOM_FOR_ALL, descriptors
+from bench.goals import Goal
 from bench.latency_probe import Bystanders, Waits
-from bench.targets import Target
 from ironkv.testing import Cluster, Node
 
-WAITING: Final = Target(
-    "p99 of other clients beside {}, to their p99 alone", 2.0, 1.5, "×", smaller_is_better=True
-)
-WAITING_BESIDE_WRITES: Final = replace(WAITING, at_least=6.0)
-"""Target for a client that pipelines writes. Other clients wait longer, because they share its batches."""
-GROWN: Final = Target("memory for {}", 256, 64, " MB", smaller_is_better=True)
-IDLE: Final = Target("an idle connection", 20, 10, " KB", smaller_is_better=True)
-GUARDED: Final = {"SET c50 P1": 0.75, "GET c50 P1": 0.55, "SET c50 P16": 0.75, "GET c50 P16": 0.3}
-"""Minimum throughput with metrics, ACL and rate limits, as a fraction of the throughput without them.
-
-A node with rate limits does not answer GETs in bulk (`ironkv.server.shortcut`), so GET loses the most.
-"""
-ENCRYPTED: Final = Target("throughput ratio of TLS to plain, to that of redis-server: {}", 0.5, 0.8)
+WAITING: Final = Goal("p99 of other clients beside {}, to their p99 alone", 1.5, "×")
+GROWN: Final = Goal("memory for {}", 64, " MB")
+IDLE: Final = Goal("an idle connection", 10, " KB")
+GUARDED: Final = Goal("throughput with metrics, ACL and rate limits, to without: {}", 0.97, is_minimum=True)
+"""A node with rate limits does not answer GETs in bulk (`ironkv.server.shortcut`), so GET loses the most."""
+ENCRYPTED: Final = Goal("throughput ratio of TLS to plain, to that of redis-server: {}", 0.8, is_minimum=True)
 QUERY_BUFFER_BYTES: Final = 128 << 20
 """The nodes' `client-query-buffer-limit`. With the default, they would accept a whole pipeline of 1 GB."""
 SECONDS: Final = 8.0
@@ -62,17 +55,15 @@ class Limits:
     encrypted: dict[str, feature_cost.Compared] = field(default_factory=dict)
     encrypted_redis: dict[str, feature_cost.Compared] = field(default_factory=dict)
 
-    def stats(self) -> list[tuple[Target, float]]:
-        found: list[tuple[Target, float]] = []
+    def goals(self) -> list[tuple[Goal, float]]:
+        found: list[tuple[Goal, float]] = []
         for name, borne in self.borne.items():
-            is_writing = misbehaving_clients.CASES[name] is misbehaving_clients.unread_writes
-            found.append((_named(WAITING_BESIDE_WRITES if is_writing else WAITING, name), borne.ratio))
+            found.append((_named(WAITING, name), borne.ratio))
             found.append((_named(GROWN, name), max(borne.grown_mb)))
         if self.idle_count:
             found.append((IDLE, 1024 * self.idle_mb / self.idle_count))
         for name, compared in self.guarded.items():
-            title = f"throughput with metrics, ACL and rate limits, to without: {name}"
-            found.append((Target(title, GUARDED[name], 0.97), compared.ratio))
+            found.append((_named(GUARDED, name), compared.ratio))
         for name, compared in self.encrypted.items():
             own = self.encrypted_redis.get(name)
             found.append((_named(ENCRYPTED, name), compared.ratio / (own.ratio if own else 1.0)))
@@ -98,8 +89,8 @@ class Limits:
         return rows
 
 
-def _named(target: Target, name: str) -> Target:
-    return replace(target, name=target.name.format(name))
+def _named(goal: Goal, name: str) -> Goal:
+    return replace(goal, name=goal.name.format(name))
 
 
 def _median(waits: list[Waits]) -> float:

@@ -22,8 +22,8 @@ import hiredis
 
 from bench.cost import Server, ironkv
 from bench.driver import TIMEOUT_S, Driver, Request, chunk_of
+from bench.goals import Goal
 from bench.servers import FSYNC_ALWAYS, redis
-from bench.targets import Target
 from bench.workloads import APPLICATIONS
 from ironkv.admin.client.connection import Client, info
 from ironkv.testing import wait_for
@@ -44,9 +44,9 @@ EVENTS: Final[dict[str, list[Request]]] = {
     "FLUSHALL": [("FLUSHALL", "ASYNC")],
 }
 """Requests that begin each phase. A fifth of the keys expire by themselves, within one second."""
-TARGETS: Final = {
-    "snapshot": Target("worst latency during a snapshot with large values", 60, 30, " ms", True),
-    "UNLINK": Target("worst latency after UNLINK of large values", 40, 20, " ms", True),
+GOALS: Final = {
+    "snapshot": Goal("worst latency during a snapshot with large values", 30, " ms"),
+    "UNLINK": Goal("worst latency after UNLINK of large values", 20, " ms"),
 }
 OWN: Final = "IronKV"
 _MORE: Final = object()
@@ -224,9 +224,9 @@ def plain(found: Latencies) -> dict[str, object]:
     return {"keys": found.keys, "phases": phases}
 
 
-def stats(found: Latencies) -> list[tuple[Target, float]]:
-    """Return the targets with their values."""
-    return [(target, found.phases[OWN][name].worst) for name, target in TARGETS.items()]
+def goals(found: Latencies) -> list[tuple[Goal, float]]:
+    """Return the goals with their values."""
+    return [(goal, found.phases[OWN][name].worst) for name, goal in GOALS.items()]
 
 
 def answers(found: Latencies) -> tuple[list[str], list[list[str]]]:

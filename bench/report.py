@@ -1,4 +1,4 @@
-"""Report: measured values compared with targets, as tables for people and JSON for programs."""
+"""Report: measured values, goals and the verdict, as tables for people and JSON for programs."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 import os
 import time
 from collections.abc import Iterable, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from statistics import median
 
@@ -24,6 +24,7 @@ from bench import (
     key_sizes,
     pauses,
     proxy_connections,
+    regression,
     throughput,
     ways,
     workloads,
@@ -31,20 +32,19 @@ from bench import (
 from bench.connections import Crowd
 from bench.failover import Pauses
 from bench.faults import outcomes
+from bench.goals import Goal
 from bench.join_under_load import Growth
 from bench.machine import Machine
 from bench.overload import Limits
 from bench.restart import Replay
 from bench.search import SearchFigures
-from bench.targets import Target
 
-KILLED = Target("leader killed: to the next acknowledged write", 0.8, 0.35, " s", smaller_is_better=True)
-KILLED_WORST = Target("leader killed: the worst case", 2.5, 1.0, " s", smaller_is_better=True)
-ASKED_TO_GO = Target("leader stopped: pause in writes", 0.2, 0.05, " s", smaller_is_better=True)
-HANDED_OVER = Target("RAFT TRANSFER: pause in writes", 0.1, 0.02, " s", smaller_is_better=True)
-JOINED = Target("writes lost while a node joins three at half load, as a fraction", 0.3, 0.1, "", True)
-REPLAYED = Target("restart with a log of {:,} SETs", 10, 4, " s", smaller_is_better=True)
-CONNECTED = Target("connections served at once without an error", 1_000, 10_000)
+KILLED = Goal("leader killed: to the next acknowledged write", 0.35, " s")
+KILLED_WORST = Goal("leader killed: the worst case", 1.0, " s")
+ASKED_TO_GO = Goal("leader stopped: pause in writes", 0.05, " s")
+HANDED_OVER = Goal("RAFT TRANSFER: pause in writes", 0.02, " s")
+JOINED = Goal("write throughput lost while a node joins three at half load, as a fraction", 0.1)
+REPLAYED = Goal("restart with a log of {:,} SETs", 4, " s")
 
 
 @dataclass(slots=True)
@@ -56,6 +56,7 @@ class Report:
     quick: bool
     load: float = field(default_factory=lambda: os.getloadavg()[0])
     """Load average of the machine before the run."""
+    regression: regression.Comparison | None = None
     headline: dict[str, durable.Rates] = field(default_factory=dict)
     workloads: workloads.Results = field(default_factory=dict)
     ways: ways.Results = field(default_factory=dict)
@@ -73,20 +74,20 @@ class Report:
     growth: list[Growth] = field(default_factory=list)
     replay: Replay | None = None
     connections: list[Crowd] = field(default_factory=list)
-    json: list[tuple[Target, float]] = field(default_factory=list)
+    json: list[tuple[Goal, float]] = field(default_factory=list)
     documents: list[json_documents.SizeCosts] = field(default_factory=list)
     search: SearchFigures | None = None
     limits: Limits | None = None
     busy: dict[str, busy.Outcome] = field(default_factory=dict)
 
-    def stats(self) -> list[tuple[Target, float]]:
-        """Return each target that this run has measured, with its value."""
-        found = workloads.stats(self.workloads) + ways.stats(self.ways) + durable.stats(self.durable)
-        found += data_sets.stats(self.memory) + commands.stats(self.commands)
-        found += key_sizes.stats(self.key_sizes) + client_counts.stats(self.client_counts)
+    def goals(self) -> list[tuple[Goal, float]]:
+        """Return each goal that this run has measured, with its value."""
+        found = workloads.goals(self.workloads) + ways.goals(self.ways) + durable.goals(self.durable)
+        found += data_sets.goals(self.memory) + commands.goals(self.commands)
+        found += key_sizes.goals(self.key_sizes) + client_counts.goals(self.client_counts)
         if self.pauses is not None:
-            found += pauses.stats(self.pauses)
-        found += cost.stats(self.cost)
+            found += pauses.goals(self.pauses)
+        found += cost.goals(self.cost)
         if self.failover is not None:
             found.append((KILLED, median(self.failover.killed)))
             found.append((KILLED_WORST, max(self.failover.killed)))
@@ -96,21 +97,31 @@ class Report:
             found.append((JOINED, median(each.dip for each in self.growth if each.steady)))
         if self.replay is not None:
             named = REPLAYED.name.format(self.replay.writes)
-            found.append((Target(named, REPLAYED.at_least, REPLAYED.aim, " s", True), self.replay.one_node_s))
-        if self.connections:
-            found.append((CONNECTED, max((c.asked for c in self.connections if c.is_clean), default=0)))
+            found.append((replace(REPLAYED, name=named), self.replay.one_node_s))
         found += self.json
         if self.search is not None:
             found += self.search.figures
         if self.limits is not None:
-            found += self.limits.stats()
+            found += self.limits.goals()
         if self.busy:
             found.append((busy.ELECTIONS, sum(each.elections for each in self.busy.values())))
-            found.append((busy.ERRORS, sum(len(each.errors) for each in self.busy.values())))
         return found
 
-    def is_met(self) -> bool:
-        return all(target.is_met(figure) for target, figure in self.stats())
+    def failures(self) -> list[str]:
+        """Return the reasons for which the run fails: regressions, errors, and lost or doubled writes.
+
+        The sections that are not named here end the program at their first error.
+        """
+        found = self.regression.regressions() if self.regression else []
+        for crowd in self.connections:
+            if not crowd.is_clean:
+                found.append(f"errors with {crowd.asked:,} connections: {'; '.join(crowd.errors[:3])}")
+        for name, outcome in self.busy.items():
+            if outcome.errors:
+                found.append(f"errors during {name}: {'; '.join(outcome.errors[:3])}")
+        if self.faults is not None:
+            found += self.faults.failures()
+        return found
 
     def text(self) -> str:
         """Return the whole report as Markdown."""
@@ -155,12 +166,20 @@ class Report:
             rows = [[name, busy.answers(outcome)] for name, outcome in self.busy.items()]
             parts += ["", *table(["heavy command, all cores busy", "found"], rows)]
         rows = [
-            [t.name, _figure(f, t.unit), _bound(t, t.at_least), _bound(t, t.aim), t.mark(f)]
-            for t, f in self.stats()
+            [goal.name, _figure(figure, goal.unit), _bound(goal), "yes" if goal.is_reached(figure) else "no"]
+            for goal, figure in self.goals()
         ]
         if rows:
-            parts += ["", *table(["target", "measured", "at least", "aim", ""], rows)]
+            parts += ["", *table(["goals, which fail no run", "measured", "goal", "reached"], rows)]
+        if self.regression is not None:
+            parts += ["", *table(*self.regression.answers())]
+        parts += ["", *([f"FAILED: {reason}" for reason in self.failures()] or [self._success()])]
         return "\n".join(parts)
+
+    def _success(self) -> str:
+        if self.regression is None:
+            return "Passed: no error. Only the section regression judges speed and memory."
+        return "Passed: no error, and no regression beyond the noise of this run."
 
     def write_json(self, path: Path) -> None:
         document = {
@@ -199,10 +218,17 @@ class Report:
             "search": [each._asdict() for each in self.search.indexes] if self.search else None,
             "limits": dict(self.limits.answers()) if self.limits else None,
             "busy": {name: asdict(outcome) for name, outcome in self.busy.items()},
-            "targets": [
-                {"name": t.name, "measured": f, "at_least": t.at_least, "aim": t.aim, "met": t.is_met(f)}
-                for t, f in self.stats()
+            "goals": [
+                {
+                    "name": goal.name,
+                    "measured": figure,
+                    "goal": goal.value,
+                    "reached": goal.is_reached(figure),
+                }
+                for goal, figure in self.goals()
             ],
+            "regression": asdict(self.regression) if self.regression else None,
+            "failures": self.failures(),
         }
         path.write_text(json.dumps(document, indent=1) + "\n")
 
@@ -266,6 +292,5 @@ def _figure(figure: float, unit: str) -> str:
     return f"{figure:,.0f}" if figure >= 100 else f"{figure:.3g}{unit}"
 
 
-def _bound(target: Target, bound: float) -> str:
-    sign = "≤" if target.smaller_is_better else "≥"
-    return f"{sign} {bound:,.0f}" if bound >= 100 else f"{sign} {bound:g}{target.unit}"
+def _bound(goal: Goal) -> str:
+    return f"{'≥' if goal.is_minimum else '≤'} {goal.value:g}{goal.unit}"

@@ -1,6 +1,6 @@
 """Search on one node: indexing, building, queries and memory, as CPU time of the node's event loop.
 
-The speed of a shared machine varies by a third from one minute to the next. So the targets are ratios to a
+The speed of a shared machine varies by a third from one minute to the next. So the goals are ratios to a
 yardstick that is measured in the same run. For vectors, the yardstick is numpy. For tags and words, it is a
 redis-server without a search module, in which scripts keep the same index in sets.
 """
@@ -17,23 +17,20 @@ from pathlib import Path
 from statistics import median
 from typing import Final, NamedTuple
 
+from bench.goals import Goal
 from bench.servers import redis
-from bench.targets import Target
 from ironkv.admin.client.connection import Client, info
 from ironkv.testing import Cluster
 
-# The limits of the three ratios are 20 to 40 % above the medians of version 0.7.0.
-FIELDS: Final = Target("indexing a document of 7 tags and numbers, to sets in redis", 1.8, 1, "", True)
-WORDS: Final = Target("indexing a document of 100 words, to sets in redis", 1.15, 1, "", True)
-TAG_QUERY: Final = Target("a tag query that finds 10 documents, to sets in redis", 3.7, 2, "", True)
-PAUSE: Final = Target("longest pause of another client while an index is built", 100, 30, " ms", True)
+FIELDS: Final = Goal("indexing a document of 7 tags and numbers, to sets in redis", 1)
+WORDS: Final = Goal("indexing a document of 100 words, to sets in redis", 1)
+TAG_QUERY: Final = Goal("a tag query that finds 10 documents, to sets in redis", 2)
+PAUSE: Final = Goal("longest pause of another client while an index is built", 30, " ms")
 NEAREST: Final = {
-    384: Target("the 10 nearest vectors of 384 dimensions, to numpy", 2, 1.3, "", True),
-    1536: Target("the 10 nearest vectors of 1,536 dimensions, to numpy", 2, 1.3, "", True),
+    384: Goal("the 10 nearest vectors of 384 dimensions, to numpy", 1.3),
+    1536: Goal("the 10 nearest vectors of 1,536 dimensions, to numpy", 1.3),
 }
-MEMORY: Final = Target(
-    "an index entry of 7 fields and a vector, beyond 1.15 × the vector", 600, 400, " B", True
-)
+MEMORY: Final = Goal("an index entry of 7 fields and a vector, beyond 1.15 × the vector", 400, " B")
 
 SCHEMA: Final = [
     "ten",
@@ -94,7 +91,7 @@ class IndexCosts(NamedTuple):
 @dataclass(slots=True)
 class SearchFigures:
     documents: int
-    figures: list[tuple[Target, float]] = field(default_factory=list)
+    figures: list[tuple[Goal, float]] = field(default_factory=list)
     indexes: list[IndexCosts] = field(default_factory=list)
 
     def answers(self) -> tuple[list[str], list[list[str]]]:

@@ -22,8 +22,8 @@ from bench import workloads
 from bench.cost import Server
 from bench.driver import Chunk, Driver, Request, chunk_of
 from bench.durable import WAIT, replicated_redis
+from bench.goals import Goal
 from bench.servers import FSYNC_ALWAYS, redis
-from bench.targets import Target
 from bench.workloads import APPLICATIONS, LOGIN, Operation, Style, prepared
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.state.commands.table import TABLE, WRITE
@@ -43,21 +43,9 @@ STYLES: Final = {
 }
 ALONE_SHARE: Final = 16
 """Divisor of the number of operations for one client, which waits for a commit after each write."""
-MEANS_MAX: Final = {
-    (PROXY, "plain"): 1.8,
-    (PROXY, "multiplexed"): 1.95,
-    (FOLLOWER, "plain"): 1.55,
-    (FOLLOWER, "multiplexed"): 1.95,
-}
-"""Limits of the mean of `Costs.to_direct`, by way and style. They are a tenth above version 0.6.
-
-These ratios also rise when direct clients become cheaper, so compare the times before you seek a regression.
-"""
 WITH_TRANSACTIONS: Final = ("rate limiter", "queue")
-TRANSACTIONS_MAX: Final = 2.2
-"""Limit of `Costs.to_direct` for these applications, if they are multiplexed through a follower."""
-PER_ENTRY_MIN: Final = 40
-"""Minimum of their operations in an entry."""
+PER_ENTRY: Final = 40
+"""Goal for the operations of these applications in an entry, if they are multiplexed through a follower."""
 
 
 class Sample(NamedTuple):
@@ -242,23 +230,16 @@ def plain(costs: Costs) -> dict[str, object]:
     return {**samples, "redis_per_second": costs.redis_per_second, "redis_us": costs.redis_us}
 
 
-def stats(found: Results) -> list[tuple[Target, float]]:
-    """Return the targets with their values; none unless all applications were measured."""
-    if found.keys() != APPLICATIONS.keys():
-        return []
-    targets = []
-    for (way, title), limit in MEANS_MAX.items():
-        name = f"{way}, {title}: leader's time to that for direct clients, geometric mean"
-        ratio = geometric_mean(median(styles[title].to_direct(way)) for styles in found.values())
-        targets.append((Target(name, limit, limit, smaller_is_better=True), ratio))
-    for application in WITH_TRANSACTIONS:
-        costs = found[application]["multiplexed"]
-        name = f"follower, multiplexed {application}"
-        time = Target(f"{name}: the same", TRANSACTIONS_MAX, TRANSACTIONS_MAX, smaller_is_better=True)
-        targets.append((time, median(costs.to_direct(FOLLOWER))))
-        per_entry = median(sample.per_entry for sample in costs.samples[FOLLOWER])
-        targets.append((Target(f"{name}: operations in an entry", PER_ENTRY_MIN, PER_ENTRY_MIN), per_entry))
-    return targets
+def goals(found: Results) -> list[tuple[Goal, float]]:
+    """Return the goals with their values."""
+    return [
+        (
+            Goal(f"follower, multiplexed {name}: operations in an entry", PER_ENTRY, is_minimum=True),
+            median(sample.per_entry for sample in found[name]["multiplexed"].samples[FOLLOWER]),
+        )
+        for name in WITH_TRANSACTIONS
+        if name in found
+    ]
 
 
 def _median(values: Sequence[float], digits: int) -> str:

@@ -19,8 +19,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 from bench.cost import Server, ironkv
 from bench.driver import Chunk, Driver, Request, chunk_of
+from bench.goals import Goal
 from bench.servers import FSYNC_ALWAYS, redis
-from bench.targets import Target
 from ironkv.admin.client.connection import Client
 
 Operation: TypeAlias = Callable[[Random], list[Request]]
@@ -140,24 +140,20 @@ class Style(NamedTuple):
     connections: int
     depth: int
     """Operations that a connection sends at once."""
-    mean: Target
-
-
-def _ratio_target(name: str, at_most: float, aim: float) -> Target:
-    return Target(f"leader's CPU time to redis: {name}", at_most, aim, smaller_is_better=True)
+    mean: Goal
 
 
 STYLES: Final = {
-    "plain": Style(32, 1, _ratio_target("plain applications, geometric mean", 8.3, 5.6)),
-    "multiplexed": Style(8, 16, _ratio_target("multiplexed applications, geometric mean", 11.1, 7.7)),
+    "plain": Style(32, 1, Goal("leader's CPU time to redis: plain applications, geometric mean", 5.6)),
+    "multiplexed": Style(
+        8, 16, Goal("leader's CPU time to redis: multiplexed applications, geometric mean", 7.7)
+    ),
 }
 """ioredis, Lettuce and StackExchange.Redis multiplex by themselves.
 
-The aims are what version 0.3 has reached. docs/decisions/0021-python.md says why there is no higher aim.
-The limits are a tenth above version 0.6 on the slowest machine that we use. Side by side there, it equals
-version 0.3 for multiplexed clients, and is 12 % slower for plain ones.
+The goals are what version 0.3 has reached. docs/decisions/0021-python.md says why there is no higher goal.
 """
-WORST: Final = _ratio_target("worst application", 16.7, 14.3)
+WORST: Final = Goal("leader's CPU time to redis: worst application", 14.3)
 
 
 @dataclass(slots=True)
@@ -233,8 +229,8 @@ def measure(
     return found
 
 
-def stats(found: Results) -> list[tuple[Target, float]]:
-    """Return the targets with their values; none unless all applications were measured."""
+def goals(found: Results) -> list[tuple[Goal, float]]:
+    """Return the goals with their values; none unless all applications were measured."""
     if not found.keys() >= APPLICATIONS.keys():
         return []
     ratios = {title: [median(found[name][title].ratios) for name in APPLICATIONS] for title in STYLES}

@@ -10,7 +10,6 @@ from xml.etree import ElementTree
 import pytest
 
 import bench.__main__
-import bench.cost_check  # only a nightly test runs it, so an error at its import would show late
 from bench import (
     commands,
     data_sets,

@@ -107,6 +107,18 @@ class Results:
             harm.append(f"{doubled} doubled")
         return ", ".join([*harm, f"{pause} pause"])
 
+    def failures(self) -> list[str]:
+        """Return a sentence for each trial in which IronKV has lost a write, or has doubled one by itself.
+
+        A write that got an error or timed out was sent again by its writer, and so may take effect twice.
+        """
+        return [
+            f"{fault.value}: {setup.name} lost {each.lost} writes, and doubled {each.doubled}"
+            for (fault, setup), outcomes in self.rounds.items()
+            for each in outcomes
+            if setup.is_ironkv and (each.lost or each.doubled > each.errors)
+        ]
+
     def plain(self) -> dict[str, object]:
         """Return all outcomes in a form for JSON."""
         return {

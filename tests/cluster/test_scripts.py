@@ -13,7 +13,6 @@ import pytest
 
 import bench.__main__
 from bench import cost, failover, join_under_load, restart, servers, throughput
-from bench.connections import Crowd
 from bench.machine import describe
 from bench.report import Report
 from bench.throughput import Run, Workload
@@ -200,21 +199,21 @@ def test_the_bench_measures_cost_failover_and_connections(
 ) -> None:
     for module in (servers, throughput):
         monkeypatch.setattr(module, "KEYS", 1_000)
-    monkeypatch.setattr(cost, "LIMITS", dict([*cost.LIMITS.items()][1:3]))
+    monkeypatch.setattr(cost, "GOALS", dict([*cost.GOALS.items()][1:3]))
     once = failover.Tries(1, 1, 1)
     monkeypatch.setattr(failover, "Tries", lambda *_: once)
     monkeypatch.setattr(signal, "signal", lambda *_: None)  # this process keeps its own handlers
     places = ("--out", str(tmp_path / "out"), "--data-dir", str(tmp_path / "data"))
     status = bench.__main__.main(["cost", "failover", "join", "connections", "--quick", *places])
     shown = capsys.readouterr().out
-    assert status in (0, 1), "1 means a missed target, and this test must not fail on a slow machine"
+    assert status == 0, shown
     assert "leader killed: to the next acknowledged write" in shown
     assert "SET c50 P1, CPU time to the floor" in shown
     assert sorted(path.name for path in (tmp_path / "out").iterdir()) == ["bench.json", "bench.md"]
     assert not list((tmp_path / "data").iterdir()), "it cleans up"
 
 
-def test_report_marks_reached_and_missed_targets(tmp_path: Path) -> None:
+def test_report_marks_reached_and_missed_goals(tmp_path: Path) -> None:
     rounds = {name: [(Run(rate, 1.0, 2.0), cpu_us)] * 3 for name, (rate, cpu_us) in COSTS.items()}
     report = Report(
         describe(tmp_path),
@@ -224,21 +223,18 @@ def test_report_marks_reached_and_missed_targets(tmp_path: Path) -> None:
         failover=failover.Pauses([0.3, 0.4, 2.0], [0.01, 0.15, 0.3], [0.01, 0.02, 0.05]),
         growth=[join_under_load.Growth(True, 100.0, 50.0, 90.0, 3.0)],
         replay=restart.Replay(1_000_000, 1 << 27, 0.3, 11.0, 12.0),
-        connections=[Crowd(1_000, 1_000, 8_000), Crowd(10_000, 10_000, 80_000, ["one"])],
     )
-    marks = {target.name: target.mark(figure) for target, figure in report.stats()}
-    assert list(marks.values()) == [
-        "☑️ at least",  # 1.5 times the CPU time of the floor
-        "❌ missed",  # 0.2 times the throughput of Redis
-        "☑️ at least",  # the median of the failovers is 0.4 s
-        "☑️ at least",
-        "☑️ at least",
-        "✅ aim",
-        "❌ missed",  # write throughput drops by half while a node joins
-        "❌ missed",
-        "☑️ at least",  # 10,000 connections had an error, 1,000 had none
+    assert [goal.is_reached(figure) for goal, figure in report.goals()] == [
+        False,  # 1.5 times the CPU time of the floor
+        False,  # 0.2 times the throughput of Redis
+        False,  # the median of the failovers is 0.4 s
+        False,
+        False,
+        True,
+        False,  # write throughput drops by half while a node joins
+        False,
     ]
-    assert not report.is_met()
+    assert report.failures() == []
     report.write_json(tmp_path / "bench.json")
 
 

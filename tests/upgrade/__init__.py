@@ -10,8 +10,9 @@
     test_full_cache         a full cache keeps its limit when the meaning of `maxmemory` changes (nightly)
     record                  writes those directories; it runs with the previous version's package
 
-After a release, name it below, adapt the imports of `record`, and run `python -m tests.upgrade`. Never record
-the directories again to make a test pass: users have such directories, too.
+After a release, name it below and its commit in `bench/history.py`, adapt the imports of `record`, and run
+`python -m tests.upgrade`. Never record the directories again to make a test pass: users have such
+directories, too.
 """
 
 import tarfile
@@ -23,7 +24,7 @@ import pytest
 from bench import history
 
 PREVIOUS_VERSION: Final = "0.8.0"
-PREVIOUS_COMMIT: Final = "606c761def4c50a412a247695dd30fb1012bd800"
+PREVIOUS_COMMIT: Final = history.PREVIOUS_COMMIT
 PREVIOUS_LEVEL: Final = 5
 """Highest feature level of the previous version."""
 RECORDING: Final = Path(__file__).with_name(f"written-by-{PREVIOUS_VERSION}.tar.xz")
