@@ -11,7 +11,7 @@ that it concerns wait. CLIENT PAUSE delays either all requests or only writes. I
 
 from __future__ import annotations
 
-from ironkv.errors import CommandError, NotInteger
+from ironkv.errors import CommandError
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.replication.group import Group
 from ironkv.replication.leadership.requested_transfer import DRAIN_MS
@@ -21,7 +21,7 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
 from ironkv.server.states import Gate, Verdict
-from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.arguments import timeout_in_ms
 from ironkv.state.commands.containers import wrong_subcommand
 from ironkv.state.commands.scripting.fcall import cannot_write
 from ironkv.state.commands.table import WRITE, Args, Command
@@ -162,12 +162,7 @@ class Pause(Feature):
         mode = args[3].upper() if len(args) == 4 else b"ALL"
         if mode not in (b"WRITE", b"ALL"):
             raise CommandError("ERR CLIENT PAUSE mode must be WRITE or ALL")
-        try:
-            timeout_ms = integer(args[2])
-        except NotInteger:
-            raise CommandError("ERR timeout is not an integer or out of range") from None
-        if timeout_ms < 0:
-            raise CommandError("ERR timeout is negative")
+        timeout_ms = timeout_in_ms(args[2])
         if not timeout_ms:
             return self.client_unpause(client, args)
         self._close(self._all if mode == b"ALL" else self._writes, timeout_ms)

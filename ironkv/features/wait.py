@@ -16,7 +16,7 @@ from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
-from ironkv.state.commands.arguments import integer
+from ironkv.state.commands.arguments import integer, timeout_in_ms
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.slot_checks import NO_WAIT_AT_REPLICA, NO_WAITAOF_AT_REPLICA
 from ironkv.state.commands.table import Args
@@ -70,7 +70,7 @@ class Waits(Feature):
         A write is acknowledged only when a majority of the nodes has it on disk. So WAIT is needed only to
         wait for more nodes than a majority.
         """
-        return self._begin(client, 0, integer(args[1]), _timeout_ms(args[2]), aof=False)
+        return self._begin(client, 0, integer(args[1]), timeout_in_ms(args[2]), aof=False)
 
     @serves("WAITAOF")
     def waitaof(self, client: Client, args: Args) -> Reply:
@@ -86,7 +86,7 @@ class Waits(Feature):
         replicas = integer(args[2])
         if replicas < 0:
             raise CommandError("ERR value is out of range, must be positive")
-        return self._begin(client, local, replicas, _timeout_ms(args[3]), aof=True)
+        return self._begin(client, local, replicas, timeout_in_ms(args[3]), aof=True)
 
     def _begin(self, client: Client, local: int, replicas: int, timeout_ms: int, *, aof: bool) -> Reply:
         """Return the reply if enough nodes already have the client's writes, or else a future for it.
@@ -150,13 +150,3 @@ class Waits(Feature):
             timer.cancel()
         if not self.waits:
             self.group.events.raft_messages.unsubscribe(self._check)
-
-
-def _timeout_ms(text: bytes) -> int:
-    try:
-        timeout_ms = integer(text)
-    except CommandError:
-        raise CommandError("ERR timeout is not an integer or out of range") from None
-    if timeout_ms < 0:
-        raise CommandError("ERR timeout is negative")
-    return timeout_ms

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from ironkv.errors import CommandError, CommandSyntaxError, NotInteger
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.interruption import interruptible
 from ironkv.resp.quoting import decode_text
@@ -15,7 +15,7 @@ from ironkv.server.client_line import line_of
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.state.commands.acl.users import Accounts
-from ironkv.state.commands.arguments import INT64_MAX, INT64_MIN, integer, integer_between
+from ironkv.state.commands.arguments import INT64_MAX, integer, integer_between
 from ironkv.state.commands.blocking import UNBLOCKED
 from ironkv.state.commands.containers import wrong_subcommand
 from ironkv.state.commands.table import Args
@@ -73,7 +73,7 @@ class ClientList(Feature):
             kind = _client_type(args[3])
             shown = [other for other in clients.values() if _type_of(other) == kind]
         elif option == b"ID":
-            ids = [_client_id(text) for text in args[3:]]
+            ids = [integer(text, "ERR Invalid client ID") for text in args[3:]]
             shown = [clients[number] for number in ids if number in clients]
         else:
             raise CommandSyntaxError
@@ -104,7 +104,8 @@ class ClientList(Feature):
     def _with_option(self, found: _Filter, option: bytes, value: bytes) -> _Filter:
         match option:
             case b"ID":
-                return found._replace(id=_positive_id(value))
+                id_ = integer_between(value, 1, INT64_MAX, "ERR client-id should be greater than 0")
+                return found._replace(id=id_)
             case b"TYPE":
                 return found._replace(kind=_client_type(value))
             case b"ADDR":
@@ -157,13 +158,6 @@ def _client_type(text: bytes) -> str:
     return kind
 
 
-def _client_id(text: bytes) -> int:
-    try:
-        return integer(text)
-    except NotInteger:
-        raise CommandError("ERR Invalid client ID") from None
-
-
 @interruptible
 def _listing(clients: Iterable[Client], me: Client, args: Args) -> Verbatim:
     now = me.clients.group.cron.now_s
@@ -174,20 +168,10 @@ def _listing(clients: Iterable[Client], me: Client, args: Args) -> Verbatim:
 
 
 def _age(text: bytes) -> int:
-    age_s = integer_between(text, INT64_MIN, INT64_MAX, "ERR maxage is not an integer or out of range")
+    age_s = integer(text, "ERR maxage is not an integer or out of range")
     if age_s < 1:
         raise CommandError("ERR maxage should be greater than 0")
     return age_s
-
-
-def _positive_id(text: bytes) -> int:
-    try:
-        number = integer(text)
-    except NotInteger:
-        number = 0
-    if number < 1:
-        raise CommandError("ERR client-id should be greater than 0")
-    return number
 
 
 @interruptible

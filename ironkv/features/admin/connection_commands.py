@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.errors import CommandError, CommandSyntaxError, NotInteger
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.admin.no_touch import NoTouch
 from ironkv.features.cluster.discovery import may_discover
@@ -254,10 +254,7 @@ def _options_of_hello(args: Args) -> tuple[tuple[bytes, bytes] | None, bytes | N
 
 
 def _protocol(text: bytes) -> int:
-    try:
-        proto = integer(text)
-    except NotInteger:
-        raise CommandError("ERR Protocol version is not an integer or out of range") from None
+    proto = integer(text, "ERR Protocol version is not an integer or out of range")
     if proto not in (2, 3):
         raise CommandError("NOPROTO unsupported protocol version")
     return proto

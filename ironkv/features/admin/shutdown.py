@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from ironkv.errors import CommandError, CommandSyntaxError, NotInteger
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.features.cluster.status import is_master, is_transferring, raft_status
 from ironkv.features.scripts.scripts import Scripts
 from ironkv.resp.quoting import decode_text
@@ -120,10 +120,7 @@ def _parse_failover(args: Args) -> tuple[str | None, int, bool]:
 
 
 def _timeout_ms(text: bytes) -> int:
-    try:
-        timeout_ms = integer(text)
-    except NotInteger:
-        raise CommandError("ERR value is not an integer or out of range") from None
+    timeout_ms = integer(text)
     if timeout_ms <= 0:
         raise CommandError("ERR FAILOVER timeout must be greater than 0")
     return timeout_ms

@@ -12,8 +12,7 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.state.commands.admin.slowlog import CommandLog
-from ironkv.state.commands.arguments import INT64_MAX
-from ironkv.state.commands.numkeys import number_between
+from ironkv.state.commands.arguments import INT64_MAX, integer_between
 from ironkv.state.commands.table import Args
 
 
@@ -63,7 +62,7 @@ class CommandLogs(Feature):
 
 def _newest(log: CommandLog, text: bytes) -> Reply:
     """Return the newest entries. `text` is their number, -1 for all. Raises CommandError."""
-    count = number_between(text, -1, INT64_MAX, "ERR count should be greater than or equal to -1")
+    count = integer_between(text, -1, INT64_MAX, "ERR count should be greater than or equal to -1")
     return [
         [each.number, each.at_s, each.amount, list(each.args), each.address.encode(), each.name]
         for each in islice(log.entries, len(log.entries) if count == -1 else count)

@@ -19,9 +19,8 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
-from ironkv.state.commands.arguments import integer, next_word
+from ironkv.state.commands.arguments import integer, integer_between, next_word
 from ironkv.state.commands.containers import help_of
-from ironkv.state.commands.numkeys import number_between
 from ironkv.state.commands.slot_checks import NO_OWNER
 from ironkv.state.commands.table import Args
 from ironkv.state.slot_ranges import bits_of, format_ranges
@@ -332,7 +331,7 @@ def _is_address(host: str) -> bool:
 
 
 def _number_of_slot(text: bytes) -> int:
-    return number_between(text, 0, LAST, "ERR Invalid or out of range slot")
+    return integer_between(text, 0, LAST, "ERR Invalid or out of range slot")
 
 
 def _parse_order(words: Args) -> tuple[int, bool]:
@@ -346,7 +345,7 @@ def _parse_order(words: Args) -> tuple[int, bool]:
         option = word.upper()
         if option == b"LIMIT" and maximum is None:
             error_text = f"ERR Limit has to lie in between 1 and {SLOTS} (maximum number of slots)."
-            maximum = number_between(next_word(rest), 1, SLOTS, error_text)
+            maximum = integer_between(next_word(rest), 1, SLOTS, error_text)
         elif option in (b"ASC", b"DESC") and not order:
             order = option
         else:

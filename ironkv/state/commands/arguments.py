@@ -45,10 +45,10 @@ FOREIGN_CURSORS: Final = range((1 << 53) - (1 << 39), 1 << 53)
 """Cursors that the proxy has handed out for scans of the source Redis during a migration."""
 
 
-def integer(text: bytes) -> int:
+def integer(text: bytes, error_text: str = "") -> int:
     """Parse a signed 64-bit integer in the only form that Redis accepts (string2ll).
 
-    Blanks, `+` and leading zeros are not accepted. Raises NotInteger.
+    Blanks, `+` and leading zeros are not accepted. Raises NotInteger, with `error_text` if that is given.
     """
     size = len(text)
     if size <= 2 and text in SMALL_INTEGERS:
@@ -56,51 +56,43 @@ def integer(text: bytes) -> int:
     if size <= PLAIN_INTEGER_MAX and text.isdigit() and text[0] != 0x30:
         return int(text)
     if size > PLAIN_INTEGER_MAX + 2:  # INCR must not examine a long string
-        raise NotInteger
+        raise NotInteger(error_text)
     digits = text if text.isdigit() else text[1:] if text[:1] == b"-" else b""
     if digits.isdigit() and (digits[0] != 0x30 or text == b"0"):
         if len(digits) <= PLAIN_INTEGER_MAX:
             return int(text)
         if len(digits) == PLAIN_INTEGER_MAX + 1 and INT64_MIN <= (value := int(text)) <= INT64_MAX:
             return value
-    raise NotInteger
+    raise NotInteger(error_text)
 
 
-def int32(text: bytes, error_text: str | None = None) -> int:
-    """Parse an integer that fits C's `int` (getIntFromObjectOrReply). Raises CommandError.
+def integer_between(text: bytes, minimum: int, maximum: int, error_text: str = "") -> int:
+    """Parse an integer within bounds (getRangeLongFromObjectOrReply). Raises CommandError.
 
-    `error_text` replaces both error texts.
+    `error_text` replaces both error texts: out of range, and not an integer.
     """
-    try:
-        value = integer(text)
-    except NotInteger:
-        if error_text is None:
-            raise
-        raise CommandError(error_text) from None
-    if INT32_MIN <= value <= INT32_MAX:
-        return value
-    raise CommandError(
-        error_text or f"ERR value is out of range, value must between {INT32_MIN} and {INT32_MAX}"
-    )
-
-
-def integer_between(text: bytes, minimum: int, maximum: int, error_text: str) -> int:
-    """Parse an integer within bounds. Raises CommandError with the same text for both kinds of mistake."""
-    try:
-        value = integer(text)
-    except NotInteger:
-        raise CommandError(error_text) from None
+    value = integer(text, error_text)
     if minimum <= value <= maximum:
         return value
-    raise CommandError(error_text)
+    raise CommandError(error_text or f"ERR value is out of range, value must between {minimum} and {maximum}")
+
+
+def int32(text: bytes, error_text: str = "") -> int:
+    """Parse an integer that fits C's `int` (getIntFromObjectOrReply). Raises CommandError."""
+    return integer_between(text, INT32_MIN, INT32_MAX, error_text)
+
+
+def timeout_in_ms(text: bytes) -> int:
+    """Parse a timeout that the client gives in milliseconds, as for WAIT. Raises CommandError."""
+    timeout_ms = integer(text, "ERR timeout is not an integer or out of range")
+    if timeout_ms < 0:
+        raise CommandError("ERR timeout is negative")
+    return timeout_ms
 
 
 def signed_count(text: bytes) -> int:
     """Parse a number of elements whose sign has a meaning of its own. Raises CommandError."""
-    count = integer(text)
-    if count == INT64_MIN:  # its absolute value does not fit into 64 bits
-        raise CommandError(f"ERR value is out of range, value must between -{INT64_MAX} and {INT64_MAX}")
-    return count
+    return integer_between(text, -INT64_MAX, INT64_MAX)  # the absolute value must fit into 64 bits
 
 
 def check_random_count(count: int) -> None:
@@ -121,7 +113,7 @@ def database_index(text: bytes) -> int:
     return index
 
 
-def real(text: bytes) -> float:
+def real(text: bytes, error_text: str = "ERR value is not a valid float") -> float:
     """Parse a finite or infinite double as strtod does. Raises CommandError.
 
     NaN and numbers that overflow or underflow are rejected.
@@ -138,7 +130,7 @@ def real(text: bytes) -> float:
             except OverflowError:
                 pass
     if value is None or _was_out_of_range(text, value):
-        raise CommandError("ERR value is not a valid float")
+        raise CommandError(error_text)
     return value
 
 

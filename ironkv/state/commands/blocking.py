@@ -33,10 +33,7 @@ TIMEOUT_FIRST: Final = OwnTrait("timeout_first")
 
 def timeout_ms(text: bytes) -> int:
     """Parse a timeout in seconds, return milliseconds. 0 waits forever. Raises CommandError."""
-    try:
-        amount = long_double.parse(text)
-    except CommandError:
-        raise CommandError("ERR timeout is not a float or out of range") from None
+    amount = long_double.parse(text, "ERR timeout is not a float or out of range")
     if isinstance(amount, long_double.Infinite):
         raise CommandError("ERR timeout is negative" if text[:1] == b"-" else "ERR timeout is out of range")
     mantissa, exponent = amount

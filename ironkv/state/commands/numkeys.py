@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ironkv.errors import CommandError, CommandSyntaxError, NotInteger
-from ironkv.state.commands.arguments import INT64_MAX, integer
+from ironkv.errors import CommandSyntaxError
+from ironkv.state.commands.arguments import INT64_MAX, integer, integer_between
 from ironkv.state.commands.table import Args
 
 
@@ -26,25 +26,9 @@ def numbered_keys(index: int) -> Callable[[Args], list[bytes]]:
     return find_keys
 
 
-def number_between(text: bytes, low: int, high: int, error_text: str = "") -> int:
-    """Parse an integer within bounds (getRangeLongFromObjectOrReply). Raises CommandError.
-
-    `error_text` replaces both error texts: out of range, and not an integer.
-    """
-    try:
-        value = integer(text)
-    except NotInteger:
-        if error_text:
-            raise CommandError(error_text) from None
-        raise
-    if low <= value <= high:
-        return value
-    raise CommandError(error_text or f"ERR value is out of range, value must between {low} and {high}")
-
-
 def amount(text: bytes, error_text: str = "ERR value is out of range, must be positive") -> int:
     """Parse an integer that is not negative (getPositiveLongFromObjectOrReply). Raises CommandError."""
-    return number_between(text, 0, INT64_MAX, error_text)
+    return integer_between(text, 0, INT64_MAX, error_text)
 
 
 def parse_mpop(args: Args, ends: tuple[bytes, bytes]) -> tuple[list[bytes], bool, int]:
@@ -52,7 +36,7 @@ def parse_mpop(args: Args, ends: tuple[bytes, bytes]) -> tuple[list[bytes], bool
 
     Raises CommandError.
     """
-    numkeys = number_between(args[1], 1, INT64_MAX, "ERR numkeys should be greater than 0")
+    numkeys = integer_between(args[1], 1, INT64_MAX, "ERR numkeys should be greater than 0")
     words = iter(args[2 + numkeys :])
     end = next(words, b"").upper()
     if end not in ends:
@@ -62,5 +46,5 @@ def parse_mpop(args: Args, ends: tuple[bytes, bytes]) -> tuple[list[bytes], bool
         argument = next(words, None)
         if word.upper() != b"COUNT" or argument is None or count is not None:
             raise CommandSyntaxError
-        count = number_between(argument, 1, INT64_MAX, "ERR count should be greater than 0")
+        count = integer_between(argument, 1, INT64_MAX, "ERR count should be greater than 0")
     return args[2 : 2 + numkeys], end == ends[0], 1 if count is None else count

@@ -7,8 +7,7 @@ here.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 
@@ -21,8 +20,6 @@ CAPACITY_MAX: Final = 1 << 30
 EXPANSION_MAX: Final = 32_768
 ERROR_RATE_CAP: Final = 0.25
 """Error rate that replaces any higher one."""
-
-T = TypeVar("T")
 
 
 class FilterOptions(Struct):
@@ -47,22 +44,14 @@ class Insertion(Struct):
     """Options for creating a missing filter, or None if the filter must exist."""
 
 
-def parsed(parse: Callable[[bytes], T], text: bytes, error_text: str) -> T:
-    """Return a parsed number. Raises CommandError with the text `error_text`."""
-    try:
-        return parse(text)
-    except CommandError:
-        raise CommandError(error_text) from None
-
-
 def parse_reserve(args: Args) -> FilterOptions:
     """Return the options of BF.RESERVE, and ignore unknown ones. Raises CommandError."""
     if len(args) > 7:
         raise find(args).wrong_arity()
-    options = FilterOptions(parsed(real, args[2], "ERR bad error rate"))
+    options = FilterOptions(real(args[2], "ERR bad error rate"))
     if not 0 < options.error_rate < 1:
         raise CommandError("ERR error rate must be in the range (0.000000, 1.000000)")
-    options.capacity = parsed(integer, args[3], "ERR bad capacity")
+    options.capacity = integer(args[3], "ERR bad capacity")
     if not 1 <= options.capacity <= CAPACITY_MAX:
         raise CommandError(f"ERR capacity must be in the range [1, {CAPACITY_MAX}]")
     words = [word.upper() for word in args[4:]]
@@ -71,7 +60,7 @@ def parse_reserve(args: Args) -> FilterOptions:
         at = words.index(b"EXPANSION") + 1
         if at == len(words):
             raise CommandError("ERR no expansion")
-        options.expansion = parsed(integer, words[at], "ERR bad expansion")
+        options.expansion = integer(words[at], "ERR bad expansion")
         if options.expansion and options.is_nonscaling:
             raise CommandError("Nonscaling filters cannot expand")
         if not 0 <= options.expansion <= EXPANSION_MAX:
@@ -113,7 +102,7 @@ def _set_number(options: FilterOptions, name: bytes, text: bytes) -> None:
     if name.startswith(b"C"):
         options.capacity = integer_between(text, 1, CAPACITY_MAX, "Bad capacity")
     elif name.startswith(b"ER"):
-        options.error_rate = parsed(real, text, "Bad error rate")
+        options.error_rate = real(text, "Bad error rate")
         if not 0 < options.error_rate < 1:
             raise CommandError("Bad error rate")
     else:

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import Final
 
 from ironkv.errors import CommandError, WrongType
-from ironkv.modules.bloom.commands.options import parsed
 from ironkv.modules.bloom.state.bloom_filter import BloomFilter
 from ironkv.resp.replies import ByProtocol, Reply, Status
 from ironkv.state.commands.arguments import integer
@@ -114,7 +113,7 @@ def bf_scandump(db: Database, args: Args, now_ms: int) -> Reply:
     - 1 on. After the last chunk, the returned iterator is 0.
     """
     bloom = _existing_filter(db, args[1])
-    iterator = parsed(integer, args[2], "Second argument must be numeric")
+    iterator = integer(args[2], "Second argument must be numeric")
     if iterator == 0:
         return [1, bloom.layout.header()]
     start = iterator - 1

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 
 from ironkv.errors import CommandError
-from ironkv.modules.bloom.commands.options import Insertion, parse_add, parse_insert, parse_reserve, parsed
+from ironkv.modules.bloom.commands.options import Insertion, parse_add, parse_insert, parse_reserve
 from ironkv.modules.bloom.commands.reads import NOT_FOUND, find_filter
 from ironkv.modules.bloom.state.bloom_filter import BloomFilter, layout_after, memory_of
 from ironkv.modules.bloom.state.layout import Layout
@@ -134,7 +134,7 @@ allocation_of("BF.INSERT")(partial(_inserted, parse_insert))
 
 
 def _parse_iterator(args: Args) -> int:
-    return parsed(integer, args[2], "ERR Second argument must be numeric")
+    return integer(args[2], "ERR Second argument must be numeric")
 
 
 def _parse_header(header: bytes) -> Layout:

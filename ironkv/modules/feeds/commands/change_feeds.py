@@ -28,9 +28,8 @@ from ironkv.modules.feeds.state.change_feeds import (
 from ironkv.resp.keyspace_events import SIDE_EVENTS
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import OK, Reply
-from ironkv.state.commands.arguments import INT64_MAX
+from ironkv.state.commands.arguments import INT64_MAX, integer_between
 from ironkv.state.commands.containers import container
-from ironkv.state.commands.numkeys import number_between
 from ironkv.state.commands.slot_checks import refuse_with_shards
 from ironkv.state.commands.streams.stream_ids import id_text, stream_at
 from ironkv.state.commands.table import SECOND, Args, Route, command
@@ -81,10 +80,10 @@ def parse_rule(args: Args, database: int = 0) -> FeedRule:
         if option == b"PREFIX":
             prefixes.add(word)
         elif option == b"MAXLEN" and maxlen is None:
-            maxlen = number_between(word, 1, INT64_MAX, "ERR MAXLEN must be a positive integer")
+            maxlen = integer_between(word, 1, INT64_MAX, "ERR MAXLEN must be a positive integer")
         elif option == b"VALUES" and value_bytes is None:
             error_text = f"ERR VALUES must be a number of bytes from 0 to {VALUES_MAX}"
-            value_bytes = number_between(word, 0, VALUES_MAX, error_text)
+            value_bytes = integer_between(word, 0, VALUES_MAX, error_text)
         elif option == b"EVENTS" and not events:
             events.add(_event(word))
             while at < len(args) and args[at].upper() not in _OPTIONS:

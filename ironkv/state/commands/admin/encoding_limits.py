@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
-from ironkv.errors import CommandError, NotInteger
+from ironkv.errors import CommandError
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.admin import ironkv_container  # noqa: F401  (IRONKV itself must come first)
@@ -59,10 +59,7 @@ def parse_encoding_limits(args: Args) -> dict[str, int]:
         size = SIZES.get(decode_text(name))
         if size is None:
             raise CommandError("ERR Unknown threshold")
-        try:
-            value = integer(text)
-        except NotInteger:
-            raise CommandError("ERR a threshold is not an integer") from None
+        value = integer(text, "ERR a threshold is not an integer")
         if not size.low <= value <= size.high:
             raise CommandError("ERR a threshold is out of range")
         found[size.field] = value

@@ -80,16 +80,9 @@ class GeoSearch:
             raise CommandError("ERR the ANY argument requires COUNT argument")
 
 
-def _size(text: bytes, error_text: str) -> float:
-    try:
-        return real(text)
-    except CommandError:
-        raise CommandError(error_text) from None
-
-
 def _circle(radius: bytes, unit_name: bytes) -> tuple[Circle, float]:
     """Return a circle and its unit in metres."""
-    size = _size(radius, "ERR need numeric radius")
+    size = real(radius, "ERR need numeric radius")
     if size < 0:
         raise CommandError("ERR radius cannot be negative")
     unit_m = unit(unit_name)
@@ -98,8 +91,8 @@ def _circle(radius: bytes, unit_name: bytes) -> tuple[Circle, float]:
 
 def _box(width_text: bytes, height_text: bytes, unit_name: bytes) -> tuple[Box, float]:
     """Return a box and its unit in metres."""
-    width = _size(width_text, "ERR need numeric width")
-    height = _size(height_text, "ERR need numeric height")
+    width = real(width_text, "ERR need numeric width")
+    height = real(height_text, "ERR need numeric height")
     if height < 0 or width < 0:
         raise CommandError("ERR height or width cannot be negative")
     unit_m = unit(unit_name)

@@ -8,10 +8,10 @@ from typing import Final, NamedTuple
 from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.keyspace_events import UNANNOUNCED
 from ironkv.resp.replies import OK, Reply
-from ironkv.state.commands.arguments import INT64_MAX, integer, signed_count
+from ironkv.state.commands.arguments import INT64_MAX, integer, integer_between, signed_count
 from ironkv.state.commands.deletion import remove_empty
 from ironkv.state.commands.lists.lists import list_at
-from ironkv.state.commands.numkeys import amount, number_between
+from ironkv.state.commands.numkeys import amount
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 
@@ -90,7 +90,7 @@ def parse_lpos(args: Args) -> PositionOptions:
         if argument is None:
             raise CommandSyntaxError
         if option == b"RANK":
-            rank = number_between(argument, -INT64_MAX, INT64_MAX)
+            rank = integer_between(argument, -INT64_MAX, INT64_MAX)
             if rank == 0:
                 raise CommandError(RANK_IS_ZERO)
         elif option == b"COUNT":

@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 from ironkv.errors import CommandError, CommandSyntaxError, WrongType
 from ironkv.resp.replies import NULL_ARRAY, Reply
 from ironkv.state.commands import fills
-from ironkv.state.commands.arguments import INT64_MAX
+from ironkv.state.commands.arguments import INT64_MAX, integer_between
 from ironkv.state.commands.deletion import remove_empty
-from ironkv.state.commands.numkeys import amount, number_between, numbered_keys, parse_mpop
+from ironkv.state.commands.numkeys import amount, numbered_keys, parse_mpop
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.lists import List
@@ -245,7 +245,7 @@ def parse_lmovem(args: Args) -> MoveRequest:
     order = args[7].upper()
     if selector not in (b"COUNT", b"EXACTLY") or order not in (b"OBO", b"BULK"):
         raise CommandSyntaxError
-    count = number_between(args[6], 1, INT64_MAX, "ERR count should be greater than 0")
+    count = integer_between(args[6], 1, INT64_MAX, "ERR count should be greater than 0")
     return MoveRequest(*ends, count, selector == b"EXACTLY", order == b"OBO")
 
 

@@ -112,7 +112,7 @@ def _parse_options(words: list[bytes], count: int, allowed: frozenset[bytes]) ->
         if len(rest) < needed:
             raise CommandSyntaxError
         if option == b"WEIGHTS":
-            weights = [_weight(word) for word in rest]
+            weights = [real(word, "ERR weight value is not a float") for word in rest]
         elif option == b"AGGREGATE":
             named = AGGREGATES.get(rest[0].upper())
             if named is None:
@@ -121,13 +121,6 @@ def _parse_options(words: list[bytes], count: int, allowed: frozenset[bytes]) ->
         else:
             limit = amount(rest[0], "ERR LIMIT can't be negative")
     return CombineOptions(weights, aggregate, with_scores, limit)
-
-
-def _weight(word: bytes) -> float:
-    try:
-        return real(word)
-    except CommandError:
-        raise CommandError("ERR weight value is not a float") from None
 
 
 COMBINING: Final = frozenset((b"WEIGHTS", b"AGGREGATE"))

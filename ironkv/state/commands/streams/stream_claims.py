@@ -10,7 +10,6 @@ from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.arguments import INT64_MAX, INT64_MIN, integer_between
-from ironkv.state.commands.numkeys import number_between
 from ironkv.state.commands.streams.stream_ids import (
     entry_reply,
     group_at,
@@ -186,7 +185,7 @@ def parse_xautoclaim(args: Args) -> AutoClaim:
         if option == b"JUSTID":
             just_ids = True
         elif option == b"COUNT" and (text := next(words, None)) is not None:
-            maximum = number_between(text, 1, COUNT_MAX, "ERR COUNT must be > 0")
+            maximum = integer_between(text, 1, COUNT_MAX, "ERR COUNT must be > 0")
         else:
             raise CommandSyntaxError
     return AutoClaim(idle_ms, start, maximum, just_ids)

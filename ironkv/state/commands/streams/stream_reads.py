@@ -12,9 +12,9 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
-from ironkv.errors import CommandError, CommandSyntaxError, NotInteger
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.replies import NULL_ARRAY, Keyed, Reply
-from ironkv.state.commands.arguments import INT64_MAX, integer
+from ironkv.state.commands.arguments import INT64_MAX, integer, timeout_in_ms
 from ironkv.state.commands.reply_future import WouldBlock
 from ironkv.state.commands.streams.stream_ids import (
     entry_reply,
@@ -120,7 +120,7 @@ def parse_read(args: Args) -> ReadRequest:
         if option == b"STREAMS" and more:
             break
         if option == b"BLOCK" and more:
-            block_ms = _parse_block(args[index + 1])
+            block_ms = timeout_in_ms(args[index + 1])
         elif option == b"COUNT" and more:
             count = integer(args[index + 1])
         elif option == b"GROUP" and more > 1:
@@ -151,23 +151,10 @@ def _only_of_group(word: bytes, of_group: bool) -> None:
 
 
 def _parse_claim(text: bytes) -> int:
-    try:
-        idle_ms = integer(text)
-    except NotInteger:
-        raise CommandError("ERR min-idle-time is not an integer or out of range") from None
+    idle_ms = integer(text, "ERR min-idle-time is not an integer or out of range")
     if idle_ms < 0:
         raise CommandError("ERR min-idle-time must be a positive integer")
     return idle_ms
-
-
-def _parse_block(text: bytes) -> int:
-    try:
-        block_ms = integer(text)
-    except NotInteger:
-        raise CommandError("ERR timeout is not an integer or out of range") from None
-    if block_ms < 0:
-        raise CommandError("ERR timeout is negative")
-    return block_ms
 
 
 def _parse_streams(args: Args, index: int) -> tuple[list[bytes], list[bytes]]:

@@ -7,8 +7,7 @@ from typing import Final, NamedTuple
 from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands import fills
-from ironkv.state.commands.arguments import INT64_MAX, integer
-from ironkv.state.commands.numkeys import number_between
+from ironkv.state.commands.arguments import INT64_MAX, integer, integer_between
 from ironkv.state.commands.streams.stream_ids import (
     IdPattern,
     parse_id,
@@ -259,7 +258,7 @@ def parse_deletion(words: Args) -> EntryDeletion:
             index += 1
         elif option == b"IDS" and index + 1 < len(words):
             error_text = "ERR Number of IDs must be a positive integer"
-            count = number_between(words[index + 1], 1, INT64_MAX, error_text)
+            count = integer_between(words[index + 1], 1, INT64_MAX, error_text)
             index = index + 2
             if count > len(words) - index:
                 raise CommandError("ERR The `numids` parameter must match the number of arguments")

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from ironkv.errors import CommandError, CommandSyntaxError, NotInteger
+from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.replies import Digits, Reply
 from ironkv.state.commands.arguments import (
     EXPIRY_UNITS,
@@ -35,10 +35,7 @@ _EXCLUSIVE: Final = ({b"BYINT", b"BYFLOAT"}, {b"PERSIST", *EXPIRY_UNITS}, {b"PER
 
 
 def _parse_integer(text: bytes, name: str) -> int:
-    try:
-        return integer(text)
-    except NotInteger:
-        raise CommandError(f"ERR {name} is not an integer or out of range") from None
+    return integer(text, f"ERR {name} is not an integer or out of range")
 
 
 def _difference(total: int, before: int) -> int:
@@ -52,10 +49,7 @@ def _difference(total: int, before: int) -> int:
 
 def _parse_float(text: bytes, name: str) -> tuple[int, int]:
     """Parse a number. Only a bound can be infinite: it becomes a number beyond all others."""
-    try:
-        value = long_double.parse(text)
-    except CommandError:
-        raise CommandError(f"ERR {name} is not a valid float") from None
+    value = long_double.parse(text, f"ERR {name} is not a valid float")
     if not isinstance(value, long_double.Infinite):
         return value
     if name == "Increment":

@@ -53,7 +53,7 @@ _hexadecimal = re.compile(rb"([+-]?)0[xX]([0-9a-fA-F]*+)(?:\.([0-9a-fA-F]*+))?(?
 _infinity = re.compile(rb"[+-]?inf(?:inity)?\Z", re.I).match
 
 
-def parse(text: bytes) -> LongDouble:
+def parse(text: bytes, error_text: str = "ERR value is not a valid float") -> LongDouble:
     """Parse a number as strtold does. Raises CommandError if `text` is not a number or out of range."""
     if len(text) <= FLOAT_TEXT_MAX:
         if _infinity(text):
@@ -67,7 +67,7 @@ def parse(text: bytes) -> LongDouble:
             value = _from_parts(match[1], match[2], match[3] or b"", match[4] or b"0", base)
             if value is not None:
                 return value
-    raise CommandError("ERR value is not a valid float")
+    raise CommandError(error_text)
 
 
 def _from_parts(sign: bytes, whole: bytes, part: bytes, power: bytes, base: int) -> LongDouble | None:
