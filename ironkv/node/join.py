@@ -2,8 +2,8 @@
 
 The node connects to that member's client port, and the member passes the request on to the leader. The node
 identifies itself with the cluster secret (`features.cluster.joining`). If the node or the member has no
-secret, or the member runs version 0.7.0, the node instead logs in as the default user and sends RAFT ADD.
-The member may also demand that login in addition to the secret.
+secret, the node instead logs in as the default user and sends RAFT ADD. The member may also demand that login
+in addition to the secret.
 
 The new data directory begins with the members and addresses from the reply. Once the log arrives, the
 configuration in the log takes precedence.
@@ -40,8 +40,6 @@ ANSWER_S: Final = 40.0
 TIMEOUT_S: Final = 10.0
 """Seconds for which the join is retried. When all machines boot together, the member may still be down."""
 AGAIN_S: Final = 0.5
-_CANNOT_CHECK_SECRET: Final = (NO_SECRET, "ERR unknown subcommand")
-"""Replies to RAFT CHALLENGE from a member without a secret, and from one of version 0.7.0."""
 
 
 def first_configuration(settings: Settings) -> Configuration:
@@ -108,7 +106,7 @@ def _join_with_secret(settings: Settings, me: MemberSettings, secret: bytes) -> 
         try:
             return _prove_secret(client, settings, me, secret)
         except ErrorReply as error:
-            if str(error).startswith(_CANNOT_CHECK_SECRET):
+            if str(error).startswith(NO_SECRET):
                 return None
             if error.code != "NOAUTH":
                 raise
@@ -135,8 +133,7 @@ def _prove_secret(
 def _join_with_password(settings: Settings, me: MemberSettings) -> list[dict[str, Any]]:
     """Log in as the default user, send RAFT ADD, and return the members."""
     reason = (
-        "That user must also be allowed to run RAFT, because this node or the member has no cluster.secret, "
-        "or the member runs version 0.7.0"
+        "That user must also be allowed to run RAFT, because this node or the member has no cluster.secret"
     )
     with _logged_in(settings, reason) as client:
         return _add(client, settings, me)

@@ -89,18 +89,12 @@ def test_a_node_without_maxmemory_gets_a_warning() -> None:
     assert finding.text.startswith("node2 has no maxmemory")
 
 
-@pytest.mark.parametrize(
-    ("counts_data", "maxmemory_mb", "is_safe"),
-    [(True, 960, True), (True, 1_024, False), (False, 1_024, True)],
-)
+@pytest.mark.parametrize(("maxmemory_mb", "is_safe"), [(960, True), (1_024, False)])
 def test_half_of_the_memory_must_hold_the_data_and_the_empty_process(
-    counts_data: bool, maxmemory_mb: int, is_safe: bool
+    maxmemory_mb: int, is_safe: bool
 ) -> None:
-    """In version 0.7.0, maxmemory includes the process."""
     nodes = cluster()
     nodes[1].info.update(host_memory_limit=str(2 * GIB), maxmemory=str(maxmemory_mb << 20))
-    if counts_data:
-        nodes[1].info["used_memory_dataset"] = "0"
     advice = [finding.text for finding in wrong(nodes)]
     assert advice == [] if is_safe else "at most 960" in advice[0]
 
@@ -166,7 +160,7 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"host_open_files": "1024"}, Level.WARNING, "limits", "no more than 768 clients"),
         ({"host_address_space": str(GIB)}, Level.WARNING, "limits", "ulimit -v"),
         ({"host_memory_limit": str(GIB + GIB // 20)}, Level.TROUBLE, "memory", "OOM-killed"),
-        ({"host_memory_limit": str(GIB + GIB // 2)}, Level.WARNING, "memory", "at most 768"),
+        ({"host_memory_limit": str(GIB + GIB // 2)}, Level.WARNING, "memory", "at most 704"),
         (
             {"maxmemory": str(2 * GIB)},
             Level.WARNING,

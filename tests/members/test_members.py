@@ -305,7 +305,6 @@ def test_join_through_a_proxy_names_the_mistake(tmp_path: Path) -> None:
 
 
 def test_node_with_a_secret_logs_in_at_a_member_that_cannot_check_it() -> None:
-    """A member of version 0.7.0 also answers RAFT CHALLENGE with an error."""
     settings: Any = {"server": {"requirepass": "pw"}, "cluster": {"enabled": True, "allow_insecure": True}}
     with Cluster(1, settings=settings) as cluster:
         (first,) = cluster.nodes

@@ -4517,8 +4517,8 @@ PLANTS: Final = (
     Plant(
         "V8: the plan takes all keys for equally large",
         "modules/shards/cli/shard_requirements.py",
-        "        data = min((node.counted_memory",
-        "        sizes = keys_by_slot\n        data = min((node.counted_memory",
+        "        data = min((node.number(",
+        "        sizes = keys_by_slot\n        data = min((node.number(",
         ("tests/modules/shards/cli/test_shard_plan.py",),
     ),
     Plant(
@@ -4640,13 +4640,6 @@ PLANTS: Final = (
         "replication/members/membership.py",
         'if what == b"JOIN" and other == node',
         "if False and other == node",
-        ("tests/features/cluster/test_joining.py",),
-    ),
-    Plant(
-        "join: a new node displaces a member under an old leader",
-        "features/cluster/joining.py",
-        "if known != address:",
-        "if False:",
         ("tests/features/cluster/test_joining.py",),
     ),
     Plant(

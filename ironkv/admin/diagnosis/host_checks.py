@@ -100,8 +100,6 @@ def _memory(node: NodeStatus) -> Iterator[Finding]:
     maximum = min(each for each in (limit, whole) if each > 0) if max(limit, whole) > 0 else 0
     maxmemory = node.number("maxmemory")
     safe = safe_maxmemory(maximum)
-    if "used_memory_dataset" not in node.info:  # in version 0.7.0, maxmemory includes the empty process
-        safe = int(DATA_SHARE * maximum)
     # Without maxmemory, the whole process counts: a table that doubles cannot use fragmented memory.
     is_above_half = maxmemory > safe if maxmemory > 0 else used > DATA_SHARE * maximum
     if maximum and used > FULL * maximum:

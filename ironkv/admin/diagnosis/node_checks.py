@@ -163,7 +163,7 @@ def _maxmemory(node: NodeStatus) -> Iterator[Finding]:
     limit = node.number("maxmemory")
     if limit <= 0:
         return
-    used = node.counted_memory
+    used = node.number("used_memory")
     evicts = node.info.get("maxmemory_policy") != "noeviction"
     evicts |= bool(node.config.get("limits.maxmemory_policy_by_db"))
     if used > NEAR * limit and not evicts and node.info.get("ironkv_writes_refused", "no") == "no":

@@ -77,11 +77,6 @@ class NodeStatus:
         return anonymous if anonymous >= 0 else self.number("used_memory_rss")
 
     @property
-    def counted_memory(self) -> int:
-        """Bytes that count against `maxmemory`. In version 0.7.0, `used_memory` also includes buffers."""
-        return self.number("used_memory") - max(self.number("mem_not_counted_for_evict"), 0)
-
-    @property
     def cpu_percent(self) -> int | None:
         """Share of one core that the node has used in the last seconds; None if it does not report that."""
         percent = self.number("host_cpu_percent")

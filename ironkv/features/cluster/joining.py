@@ -29,7 +29,6 @@ from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.features.cluster.raft import change_members, described_members
 from ironkv.features.cluster.status import raft_status
 from ironkv.raft.configuration import Address, Configuration
-from ironkv.replication.members.membership import already_member
 from ironkv.replication.peers.secret import is_join_proof, nonce
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
@@ -38,7 +37,7 @@ from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.server.states import State
 from ironkv.state.commands.acl.users import Accounts
-from ironkv.state.commands.cluster.raft import UNKNOWN_REQUEST, check_request
+from ironkv.state.commands.cluster.raft import check_request
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args
 
@@ -103,9 +102,7 @@ class Joining(Feature):
         members = book.rules.located(book.addresses)
         if status.leader is None and is_second_voter(node.decode(), address, members, status.last_index):
             return described_members(self.group, client)
-        return _followed_by(
-            change_members(self.group, addition), partial(self._on_result, client, addition, address)
-        )
+        return _followed_by(change_members(self.group, addition), partial(self._on_result, client))
 
     def _check_proof(self, client: Client, request: Args, proof: bytes) -> None:
         """Use up the client's challenge. Raises CommandError unless the proof is for it and the request."""
@@ -115,39 +112,17 @@ class Joining(Feature):
         if not is_join_proof(self.group.links.secrets, proof, challenge.number, request):
             raise CommandError(WRONG_PROOF)
 
-    def _on_result(
-        self, client: Client, request: Args, address: Address, result: Reply
-    ) -> Reply | ReplyFuture:
+    def _on_result(self, client: Client, result: Reply) -> Reply:
         """Return the reply to RAFT JOIN, given the leader's `result` for the membership request."""
-        if request[0] == b"JOIN" and isinstance(result, CommandError) and str(result) == UNKNOWN_REQUEST:
-            # A leader of version 0.7.0 knows only ADD, which would move a member that has the same id.
-            node = request[1].decode()
-            known = self.group.address_book.addresses.get(node, address)
-            if known != address:
-                return CommandError(f"ERR {already_member(node, known)}")
-            addition = [b"ADD", *request[1:]]
-            return _followed_by(
-                self.group.membership.request(addition), partial(self._on_result, client, addition, address)
-            )
         return described_members(self.group, client) if result is OK else result
 
 
-def _followed_by(
-    first: Reply | ReplyFuture, step: Callable[[Reply], Reply | ReplyFuture]
-) -> Reply | ReplyFuture:
+def _followed_by(first: Reply | ReplyFuture, step: Callable[[Reply], Reply]) -> Reply | ReplyFuture:
     """Call `step` with the result of `first` once that is known. Return the result of `step`, or a future."""
     if not isinstance(first, ReplyFuture):
         return step(first)
     future = ReplyFuture(on_cancel=first.cancel)
-
-    def run_step(result: Reply) -> None:
-        second = step(result)
-        if isinstance(second, ReplyFuture):
-            second.then(future.resolve)
-        else:
-            future.resolve(second)
-
-    first.then(run_step)
+    first.then(lambda result: future.resolve(step(result)))
     return future
 
 

@@ -314,15 +314,6 @@ class Membership:
         return True
 
 
-def already_member(node: str, address: Address) -> str:
-    """Return why a new node cannot join with the id of a member that has another address."""
-    return (
-        f"{node} is already a member, at {address.host}:{address.port} with cluster port "
-        f"{address.cluster_port}: give this node another id, or first remove that member or change its "
-        "address (docs/guides/members.md#replace-a-node)"
-    )
-
-
 def _wants_standby(arguments: list[bytes]) -> bool:
     return arguments[0] in (b"ADD", b"JOIN") and len(arguments) > 5
 
@@ -350,7 +341,11 @@ def _meaning(
         known = now.located(addresses)
         for other, taken in known.addresses:
             if what == b"JOIN" and other == node and other in now.everybody and taken != where:
-                raise ChangeRefused(already_member(node, taken))
+                raise ChangeRefused(
+                    f"{node} is already a member, at {taken.host}:{taken.port} with cluster port "
+                    f"{taken.cluster_port}: give this node another id, or first remove that member or change "
+                    "its address (docs/guides/members.md#replace-a-node)"
+                )
             if other != node and other in now.everybody and (shared := _sockets(where) & _sockets(taken)):
                 raise ChangeRefused(f"{where.host}:{min(shared)[1]} is an address of the member {other}")
         wanted = known.located({node: where}) if node in now.everybody else known.with_learner(node, where)

@@ -197,20 +197,15 @@ def test_only_one_of_two_simultaneous_nodes_gets_an_id(cluster: Cluster) -> None
     assert address_of(cluster, "node4") == "10.0.0.4 6379 6380"
 
 
-def test_follower_adds_the_node_if_the_leader_does_not_know_join(cluster: Cluster) -> None:
+def test_join_is_refused_if_the_leader_does_not_know_it(cluster: Cluster) -> None:
     leader = cluster.leader()
-    on_request = leader.group.membership.on_request
 
     def as_version_0_7_0(peer: str, request: wire.MembershipRequest) -> None:
-        if request.arguments[0] == b"JOIN":
-            leader.send_frame(peer, wire.membership_reply(request.number, UNKNOWN_REQUEST))
-        else:
-            on_request(peer, request)
+        leader.send_frame(peer, wire.membership_reply(request.number, UNKNOWN_REQUEST))
 
     leader.group.membership.on_request = as_version_0_7_0  # type: ignore[method-assign]
-    client = cluster.nodes["node2"].client()
-    assert len(join(client, NODE4)) == 4
-    assert "node4 is already a member" in join(client, NODE4.replace("10.0.0.4", "10.0.0.5"))
+    assert join(cluster.nodes["node2"].client(), NODE4) == f"-{UNKNOWN_REQUEST}"
+    assert "node4" not in members(cluster)
 
 
 @pytest.mark.parametrize("setting", ["", "revoked"])

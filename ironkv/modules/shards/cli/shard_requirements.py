@@ -194,7 +194,7 @@ class ShardContents(NamedTuple):
     ) -> ShardContents:
         """Divide the size of the data that the nodes report among the slots, in proportion to `sizes`."""
         there = [node for node in nodes if not node.why and not node.loading]
-        data = min((node.counted_memory - node.number("used_memory_startup") for node in there), default=0)
+        data = min((node.number("used_memory_dataset") for node in there), default=0)
         rooms = [room for node in there for room in _rooms(node)]
         scale = max(data, 0) / max(sum(sizes), 1)
         return cls(keys_by_slot, [scale * size for size in sizes], min(rooms, default=None))
@@ -233,7 +233,7 @@ def _rooms(node: NodeStatus) -> Iterator[FreeMemory]:
             return  # a cache makes space, and never grows beyond its limit
         highest = import_limit(limit, node.number("used_memory_startup"))
         what = f"its import limit of {output.size(highest)} (maxmemory is {output.size(limit)})"
-        yield FreeMemory(max(highest - node.counted_memory, 0), node.id, what)
+        yield FreeMemory(max(highest - node.number("used_memory"), 0), node.id, what)
     for field, what in (("host_memory_limit", "container"), ("total_system_memory", "machine")):
         if (limit := node.number(field)) > 0:
             free = max(int(FULL * limit) - node.held_memory, 0)

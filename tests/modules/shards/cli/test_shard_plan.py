@@ -72,7 +72,7 @@ def test_the_room_of_a_shard_is_that_of_its_smallest_node(
     limits: dict[str, int], free: int, limit: str
 ) -> None:
     usual = {
-        "used_memory": 100, "mem_not_counted_for_evict": 10, "used_memory_startup": 30,
+        "used_memory": 90, "used_memory_startup": 30, "used_memory_dataset": 60,
         "used_memory_rss": 120, "total_system_memory": 4000, "maxmemory": 0,
     }  # fmt: skip
     nodes = [
