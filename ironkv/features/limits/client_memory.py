@@ -11,7 +11,7 @@ import logging
 from collections.abc import Iterable
 from typing import Final
 
-from ironkv.resp.parser import UNAUTHENTICATED_BULK
+from ironkv.request_rules.buffer_limits import eviction_rank
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
@@ -97,16 +97,15 @@ class ClientMemory(Feature):
 def evict(clients: Iterable[Client], maximum: int) -> tuple[int, int]:
     """Close the clients with the largest buffers, until all buffers together need at most `maximum` bytes.
 
-    Clients with CLIENT NO-EVICT or with empty buffers are never closed. Clients without a login that hold
-    more than a login needs are closed first, so that a crowd of strangers cannot push out an application.
-    Return the number of closed clients, and the bytes that the remaining clients' buffers need.
+    Clients with CLIENT NO-EVICT or with empty buffers are never closed, and `eviction_rank` orders the
+    others. Return the number of closed clients, and the bytes that the remaining clients' buffers need.
     """
     sizes = {client: client.memory for client in clients}
     used = sum(sizes.values())
     evicted = 0
 
     def rank(client: Client) -> tuple[bool, int]:
-        return not client.authenticated and sizes[client] > UNAUTHENTICATED_BULK, sizes[client]
+        return eviction_rank(sizes[client], is_logged_in=client.authenticated)
 
     for client in sorted(sizes, key=rank, reverse=True) if used > maximum else ():
         if used > maximum and sizes[client] and not client.no_evict:

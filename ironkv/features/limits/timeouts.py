@@ -8,9 +8,9 @@ from typing import Final
 
 from ironkv.features.proxied_clients import is_routed
 from ironkv.features.pubsub.subscriptions import Subscriptions
+from ironkv.request_rules.buffer_limits import SubscriberLimit
 from ironkv.resp.proxy_notices import STOP_NOTICE
 from ironkv.server.client import Client
-from ironkv.server.clients import ListenerLimit
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 
@@ -32,7 +32,7 @@ class Timeouts(Feature):
         self.group.cron.every(1.0, self.check)
 
     def _limit_output(self) -> None:
-        self.server.clients.limit_listeners(ListenerLimit(*map(self.settings.value, OUTPUT_SETTINGS)))
+        self.server.clients.output_limit = SubscriberLimit(*map(self.settings.value, OUTPUT_SETTINGS))
 
     def check(self) -> None:
         """Close the clients that exceed a limit."""
