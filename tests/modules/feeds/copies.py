@@ -8,14 +8,14 @@ from typing import Any, NamedTuple, TypeAlias
 
 from ironkv.modules.feeds.client import FeedInfo, FeedRecord
 from ironkv.modules.feeds.state.change_feeds import ChangeFeed, FeedRule
-from ironkv.state.commands.streams.stream_ids import id_text, parse_id
+from ironkv.state.commands.streams.stream_ids import parse_id
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.rdb import payload
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.types.field_expiry import LiveFields
 from ironkv.state.types.packing import readable
-from ironkv.state.types.stream_blocks import ID_MAX
+from ironkv.state.types.stream_blocks import ID_MAX, id_text
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.value_types import type_of
 from ironkv.state.types.values import Value

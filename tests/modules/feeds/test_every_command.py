@@ -15,11 +15,11 @@ from ironkv.errors import CommandError, LimitExceeded
 from ironkv.modules.feeds.state.change_feeds import ChangeFeed, ChangeFeeds, FeedRule
 from ironkv.state.commands.costs.meter import Limits
 from ironkv.state.commands.costs.write_meter import InsufficientMemory, WriteMeter
-from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.commands.table import WRITE, Args, Command, every
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.slots import slot_of
+from ironkv.state.types.stream_blocks import id_text
 from tests.modules.feeds.copies import apply_record, copy_of_keys, differences, records_after
 from tests.profiles import scaled
 from tests.rows.data import NOW_MS, SMALL, Data

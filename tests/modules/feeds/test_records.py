@@ -11,7 +11,6 @@ from ironkv.errors import CommandError
 from ironkv.modules.feeds.machine import change_recorder
 from ironkv.modules.shards.cli.one_shard import keep_slots
 from ironkv.resp.replies import OK
-from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.commands.table import find
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.observers import EVERY_KEY, Cause, Observer
@@ -19,6 +18,7 @@ from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.slots import slot_of
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.types.packing import PackedValue
+from ironkv.state.types.stream_blocks import id_text
 from tests.modules.feeds.copies import EntryByEntry, records_after
 
 NOW_MS = 1_800_000_000_000 >> 10 << 10

@@ -17,9 +17,9 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from ironkv.modules.feeds.client import FeedRecord
-from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.commands.table import Args
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.types.stream_blocks import id_text
 from tests.modules.feeds.copies import CopyingReader, EntryByEntry, differences, matching_keys
 from tests.modules.feeds.trials import DATABASE, TRIALS, TrialWriter
 from tests.serial.grammar import GROUPS, Grammar, Scale, templates

@@ -7,8 +7,8 @@ from typing import Final
 from ironkv.cli.offline.state_listing import StateListing
 from ironkv.cli.output import shown
 from ironkv.modules.feeds.state.change_feeds import FEEDS
-from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.types.stream_blocks import id_text
 
 
 def overview(keyspace: Keyspace) -> dict[str, dict[str, str]]:

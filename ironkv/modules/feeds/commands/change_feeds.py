@@ -31,11 +31,11 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.arguments import INT64_MAX, integer_between
 from ironkv.state.commands.containers import container
 from ironkv.state.commands.slot_checks import refuse_with_shards
-from ironkv.state.commands.streams.stream_ids import id_text, stream_at
+from ironkv.state.commands.streams.stream_ids import stream_at
 from ironkv.state.commands.table import SECOND, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.tables.views import SlotOwnership
-from ironkv.state.types.stream_blocks import ID_MAX, id_of
+from ironkv.state.types.stream_blocks import ID_MAX, id_of, id_text
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.value_types import CLASS_OF
 

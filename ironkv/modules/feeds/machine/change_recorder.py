@@ -31,13 +31,12 @@ from ironkv.modules.feeds.commands.change_feeds import FLUSH
 from ironkv.modules.feeds.commands.estimates import bound_of_work, cost_of_record, fields_of
 from ironkv.modules.feeds.state.change_feeds import FEEDS, NAME_MAX, ChangeFeed
 from ironkv.resp.keyspace_events import SIDE_EVENTS, UNANNOUNCED
-from ironkv.state.commands.streams.stream_ids import id_text
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.keyspace.observers import Cause, KeyPrefixes, Observer, Replacement
 from ironkv.state.machine.hooks import Recorder
 from ironkv.state.tables import encoding_limits
 from ironkv.state.types.field_expiry import ExpiringHash, LiveFields
-from ironkv.state.types.stream_blocks import HALF_MAX, ID_MAX, Cut, id_of
+from ironkv.state.types.stream_blocks import HALF_MAX, ID_MAX, Cut, id_of, id_text
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.values import Value, type_name
 

@@ -35,7 +35,7 @@ from ironkv.state.rdb import payload
 from ironkv.state.tables.views import NO_EXPIRY_MS
 from ironkv.state.types import hyperloglog
 from ironkv.state.types.field_expiry import DEADLINE_MAX
-from ironkv.state.types.stream_blocks import HALF_MAX, KEEP_REFERENCES
+from ironkv.state.types.stream_blocks import KEEP_REFERENCES, id_text
 
 
 class SourceForm(NamedTuple):
@@ -217,7 +217,7 @@ def _exact_trim(args: Args) -> Args:
     if options.references != KEEP_REFERENCES:
         words.append(options.references)
     if cut.maximum is None:
-        words += b"MINID", b"%d-%d" % (cut.minimum >> 64, cut.minimum & HALF_MAX)
+        words += b"MINID", id_text(cut.minimum)
     else:
         words += b"MAXLEN", b"%d" % cut.maximum
     return _checked(words + rest)

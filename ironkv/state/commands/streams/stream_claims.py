@@ -13,14 +13,13 @@ from ironkv.state.commands.arguments import INT64_MAX, INT64_MIN, integer_betwee
 from ironkv.state.commands.streams.stream_ids import (
     entry_reply,
     group_at,
-    id_text,
     parse_id,
     parse_start,
 )
 from ironkv.state.commands.streams.stream_reads import consumer_of
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.types.stream_blocks import Id
+from ironkv.state.types.stream_blocks import Id, id_text
 from ironkv.state.types.stream_groups import Consumer, ConsumerGroup, Pending
 from ironkv.state.types.streams import Stream
 

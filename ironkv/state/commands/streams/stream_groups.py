@@ -12,7 +12,6 @@ from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.containers import container, wrong_subcommand
 from ironkv.state.commands.streams.stream_ids import (
     group_at,
-    id_text,
     parse_end,
     parse_id,
     parse_ids,
@@ -23,7 +22,7 @@ from ironkv.state.commands.streams.stream_ids import (
 from ironkv.state.commands.streams.streams import DELETED, KEPT, MISSING, EntryDeletion, parse_deletion
 from ironkv.state.commands.table import ONE_KEY, SECOND, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.types.stream_blocks import Id
+from ironkv.state.types.stream_blocks import Id, id_text
 from ironkv.state.types.stream_groups import UNKNOWN, ConsumerGroup
 from ironkv.state.types.streams import Stream
 

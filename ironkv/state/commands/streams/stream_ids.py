@@ -45,14 +45,10 @@ def group_at(db: Database, key: bytes, name: bytes, where: str = "") -> tuple[St
 # -- writing
 
 
-def id_text(id_: Id) -> bytes:
-    return b"%d-%d" % (id_ >> 64, id_ & HALF_MAX)
-
-
 def entry_reply(entry: Entry) -> Reply:
     """Return an entry in the form of XRANGE."""
     id_, items = entry
-    return [b"%d-%d" % (id_ >> 64, id_ & HALF_MAX), items]
+    return [b"%d-%d" % (id_ >> 64, id_ & HALF_MAX), items]  # as `id_text`, without a call for each entry
 
 
 # -- reading

@@ -10,11 +10,11 @@ from ironkv.resp.replies import Reply
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.containers import container, wrong_subcommand
 from ironkv.state.commands.streams.stream_groups import named_group
-from ironkv.state.commands.streams.stream_ids import entry_reply, id_text, stream_at
+from ironkv.state.commands.streams.stream_ids import entry_reply, stream_at
 from ironkv.state.commands.table import SECOND, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.rax_size import node_count
-from ironkv.state.types.stream_blocks import ID_MAX, signed
+from ironkv.state.types.stream_blocks import ID_MAX, id_text, signed
 from ironkv.state.types.stream_groups import NEVER, UNKNOWN, Consumer, ConsumerGroup
 from ironkv.state.types.streams import Stream
 

@@ -19,7 +19,6 @@ from ironkv.state.commands.reply_future import WouldBlock
 from ironkv.state.commands.streams.stream_ids import (
     entry_reply,
     group_at,
-    id_text,
     parse_id,
     parse_start,
     parse_stop,
@@ -27,7 +26,7 @@ from ironkv.state.commands.streams.stream_ids import (
 )
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.types.stream_blocks import ID_MAX, Id
+from ironkv.state.types.stream_blocks import ID_MAX, Id, id_text
 from ironkv.state.types.stream_groups import Consumer, ConsumerGroup
 from ironkv.state.types.streams import Stream
 
