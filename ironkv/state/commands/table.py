@@ -243,6 +243,7 @@ class Command(Traits):
         *,
         keys: tuple[int, int, int] = NO_KEYS,
         check: Check | None = None,
+        leader_check: Callable[[Args, Keyspace], None] | None = None,
         unchecked_size: int = 0,
         find_expiry: Callable[[Args], Expiry | None] | None = None,
         find_keys: Callable[[Args], Sequence[bytes]] | None = None,
@@ -292,7 +293,7 @@ class Command(Traits):
         self.has_one_key = keys == ONE_KEY and find_keys is None
         """Whether its first argument is its only key."""
         self.check = check
-        self.leader_check: Callable[[Args, Keyspace], None] | None = None
+        self.leader_check = leader_check
         """WRITE: runs after `check`, but is never repeated on the log, whose old entries may fail it."""
         self.find_expiry = find_expiry
         """Finds the expiry time in a checked request of a write that can take it as a Unix time."""
@@ -476,6 +477,7 @@ def command(
     *,
     keys: tuple[int, int, int] = NO_KEYS,
     check: Check | None = None,
+    leader_check: Callable[[Args, Keyspace], None] | None = None,
     unchecked_size: int = 0,
     find_expiry: Callable[[Args], Expiry | None] | None = None,
     find_keys: Callable[[Args], Sequence[bytes]] | None = None,
@@ -511,6 +513,7 @@ def command(
             handler,
             keys=keys,
             check=check,
+            leader_check=leader_check,
             unchecked_size=unchecked_size,
             find_expiry=find_expiry,
             find_keys=find_keys,

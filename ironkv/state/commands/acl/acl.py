@@ -15,7 +15,7 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.acl.rules import are_invalid, changed, level_of, merged, without_passwords
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.containers import container, wrong_subcommand
-from ironkv.state.commands.table import CATEGORIES, TABLE, Args, Route, command, every
+from ironkv.state.commands.table import CATEGORIES, Args, Route, command, every
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.size_limits import USERS_BYTES, check_total
@@ -80,12 +80,19 @@ def check_setuser(args: Args) -> None:
     args[3:] = without_passwords(merged(args[3:]))
 
 
+def _reject_invalid_rules(args: Args, keyspace: Keyspace) -> None:
+    """Keep an ACL SETUSER with an invalid rule out of the log: the rule may be a password without its `>`."""
+    if are_invalid(args[3:], keyspace.feature_level):
+        _changed_user(keyspace, args)  # raises the error that Redis would give for this user
+
+
 @command(
     "ACL|SETUSER",
     -3,
     Route.WRITE,
     "admin noscript loading stale +heavy +changes_users +for_all_shards +for_replicas +has_password +audited",
     check=check_setuser,
+    leader_check=_reject_invalid_rules,
     level=_level_of_setuser,
 )
 def acl_setuser(db: Database, args: Args, now_ms: int) -> Reply:
@@ -103,15 +110,6 @@ def _changed_user(keyspace: Keyspace, args: Args) -> User:
     name = args[2]
     known = keyspace.tables.users.get(name, DEFAULT_USER if name == DEFAULT_NAME else User(name))
     return changed(known, args[3:], keyspace.feature_level)
-
-
-def _reject_invalid_rules(args: Args, keyspace: Keyspace) -> None:
-    """Keep an ACL SETUSER with an invalid rule out of the log: the rule may be a password without its `>`."""
-    if are_invalid(args[3:], keyspace.feature_level):
-        _changed_user(keyspace, args)  # raises the error that Redis would give for this user
-
-
-TABLE[b"ACL"].subcommands[b"SETUSER"].leader_check = _reject_invalid_rules
 
 
 def _check_size(users: dict[bytes, User], user: User) -> None:
