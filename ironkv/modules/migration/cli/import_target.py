@@ -22,6 +22,7 @@ from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.key_listing import KeyName
 from ironkv.cli.output import shown, warn
+from ironkv.errors import LARGE_STREAM_NODE, WRITE_ABORTED
 from ironkv.modules.json.state.large_documents import LargeDocuments, is_too_large
 from ironkv.state.rdb import file, payload
 from ironkv.state.rdb.formats.corrupt import Corrupt
@@ -282,9 +283,7 @@ def _is_too_costly(reply: Reply) -> bool:
 
     No size can predict that. It depends on the type of the value, on the leader's CPU and on its settings.
     """
-    return isinstance(reply, ErrorReply) and str(reply).startswith(
-        ("ERR write aborted", "ERR a node of this")
-    )
+    return isinstance(reply, ErrorReply) and str(reply).startswith((WRITE_ABORTED, LARGE_STREAM_NODE))
 
 
 def _in_batches(commands: Iterable[Command]) -> Iterator[list[Command]]:
