@@ -34,7 +34,7 @@ from ironkv.cli.failure import Refused
 from ironkv.cli.offline.data_source import DataSource
 from ironkv.cli.offline.key_listing import KeyName, print_names
 from ironkv.cli.offline.log_listing import LogLine, commands_in, is_flush, lines_of, written_keys
-from ironkv.cli.offline.undo_report import Fate, Lengths, Meeting, Outcome, length_of, print_fates
+from ironkv.cli.offline.undo_report import KeyResult, LaterWrite, Lengths, Outcome, length_of, print_results
 from ironkv.cli.output import Report, counted, note, shown, warn
 from ironkv.errors import LOCAL_FAILURES, CommandError, FatalError
 from ironkv.raft.messages import BATCH, Entry
@@ -66,7 +66,7 @@ class Undone(NamedTuple):
 
     machine: StateMachine
     omissions: list[Omission]
-    fates: Mapping[KeyName, Fate]
+    results: Mapping[KeyName, KeyResult]
     """Keys with rescued data that later commands have written."""
     surplus: list[KeyName]
     """Keys that the cluster has, but `machine` does not, such as the new name after a mistaken RENAME."""
@@ -102,7 +102,7 @@ class Undone(NamedTuple):
             )
             print_names(self.surplus)
         if self.omissions:
-            print_fates(self.fates, self.omissions[0].entry - 1)
+            print_results(self.results, self.omissions[0].entry - 1)
 
 
 def replay_without(
@@ -131,7 +131,7 @@ def replay_without(
         for key in keys
         if machine.keyspace.database(database).look_at(key) is None
     ]
-    return Undone(machine, omissions, repair.fates, surplus, lost_slots, history.later_flushes)
+    return Undone(machine, omissions, repair.results, surplus, lost_slots, history.later_flushes)
 
 
 def _find(source: DataSource, index: int, position: int, last: int) -> Omission:
@@ -271,7 +271,7 @@ class _Repair(_Replay):
 
     def __init__(self, machine: StateMachine, history: _History) -> None:
         super().__init__(machine, history.omissions)
-        self.fates: dict[KeyName, Fate] = {}
+        self.results: dict[KeyName, KeyResult] = {}
         self._history = history
         self._mistakes: list[list[Any] | None] = []
         """Writes of the present entry that are left out."""
@@ -292,11 +292,11 @@ class _Repair(_Replay):
         if any(write is mistake for mistake in self._mistakes):
             self._rescued.update(names)
             return
-        meetings = []
+        later_writes = []
         for name, lengths in zip(names, in_cluster, strict=True):
             if name in self._rescued or length_of(db, name.name) != lengths.before:
                 self._rescued.add(name)
-                meetings.append(Meeting(db, name, write, lengths))
+                later_writes.append(LaterWrite(db, name, write, lengths))
         has_failed = False
         try:
             if repeat := self._history.repeats.pop(number, None):
@@ -305,12 +305,12 @@ class _Repair(_Replay):
                 _run(db, write, now_ms)
         except CommandError:  # such as WRONGTYPE for a rescued key
             has_failed = True
-        for meeting in meetings:
-            outcome = meeting.outcome(has_failed=has_failed)
-            known = self.fates.get(meeting.key)
+        for later in later_writes:
+            outcome = later.outcome(has_failed=has_failed)
+            known = self.results.get(later.key)
             if known is None or (known.outcome is Outcome.MERGED and outcome is not Outcome.MERGED):
-                self.fates[meeting.key] = Fate(outcome, shown(write[0].upper()), self.machine.applied)
-            key = meeting.key.name
+                self.results[later.key] = KeyResult(outcome, shown(write[0].upper()), self.machine.applied)
+            key = later.key.name
             if (own_ms := db.deadline(key)) and own_ms < self._history.deadlines.get((number, key), 0):
                 db.set_deadline(key, self._history.deadlines[number, key])
 

@@ -49,7 +49,7 @@ class Outcome(StrEnum):
     """A consumer group has read past rescued entries, which are pending now."""
 
 
-class Fate(NamedTuple):
+class KeyResult(NamedTuple):
     """The outcome for one key, with the name and the log entry of the later command that has decided it."""
 
     outcome: Outcome
@@ -74,8 +74,8 @@ def length_of(db: Database, key: bytes) -> int:
     return MISSING if value is None else type_of(value).length(value)
 
 
-class Meeting:
-    """A later write that meets a key with rescued data. Create the object before the write is applied."""
+class LaterWrite:
+    """A later write to a key with rescued data. Create the object before the write is applied."""
 
     def __init__(self, db: Database, key: KeyName, write: list[bytes], in_cluster: Lengths) -> None:
         self.key = key
@@ -124,12 +124,12 @@ _WARNINGS: Final = {
 }
 
 
-def print_fates(fates: Mapping[KeyName, Fate], before: int) -> None:
+def print_results(results: Mapping[KeyName, KeyResult], before: int) -> None:
     """Print on stderr the keys that may need a decision, and count the others.
 
     `before` is the last log entry before the mistake.
     """
-    keys = {outcome: [key for key in fates if fates[key].outcome is outcome] for outcome in Outcome}
+    keys = {outcome: [key for key in results if results[key].outcome is outcome] for outcome in Outcome}
     if merged := keys[Outcome.MERGED]:
         note(f"merged the rescued data with later writes in {counted(len(merged), 'key')}, without loss")
     if temporary := keys[Outcome.TEMPORARY]:
@@ -142,7 +142,7 @@ def print_fates(fates: Mapping[KeyName, Fate], before: int) -> None:
             continue
         warn(text.format(keys=counted(len(listed), "key"), before=before))
         for key in listed[:NAMES_MAX]:
-            _, command, entry = fates[key]
+            _, command, entry = results[key]
             print(f"  db{key.database} {shown(key.name)}  ({command} in entry {entry})", file=sys.stderr)
         if len(listed) > NAMES_MAX:
             rest = len(listed) - NAMES_MAX

@@ -139,7 +139,7 @@ class ArchiveReading(BackupReading):
             index = source.chosen_index(options.at, certain=True)
             self._undone = undone = replay_without(source, options.without, index, report)
         undone.explain()
-        self.drops_writes = any(fate.outcome is Outcome.DROPPED for fate in undone.fates.values())
+        self.drops_writes = any(result.outcome is Outcome.DROPPED for result in undone.results.values())
         """Whether a write that has followed the mistake has no effect without the mistake."""
         keyspace = undone.machine.keyspace
         if options.at is not None:  # a time without a zone may not be the time that the user has meant

@@ -178,7 +178,7 @@ def run(options: argparse.Namespace) -> int:
             f"in {seconds:.1f} s",
             keys=count, index=machine.applied, bytes=destination.written, rdb_version=version,
             indexes_left_out=[quoted(name)[1:-1] for name in catalog.definitions], seconds=round(seconds, 3),
-            results_differ=[key.as_json() | fate._asdict() for key, fate in undone.fates.items()],
+            results_differ=[key.as_json() | result._asdict() for key, result in undone.results.items()],
             to_delete=[each.as_json() for each in undone.surplus],
         )  # fmt: skip
     return 0
