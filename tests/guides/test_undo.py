@@ -130,6 +130,8 @@ def test_an_undo_stops_if_the_archive_lacks_a_write_of_the_cluster(shop: Shop, t
     shop.url = Path(shutil.copytree(tmp_path / "archive", tmp_path / "lagging")).as_uri()
     shop.call("SET", "balance", 7)
     assert "the cluster has got SET" in shop.undo(place, exit_status.USAGE)
+    shop.call("ACL", "SETUSER", "default", "-ironkv|entries")
+    assert "NOPERM" in shop.undo(place, exit_status.USAGE)
     assert shop.call("GET", "balance") == b"7"
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Mapping
-from contextlib import closing, suppress
+from contextlib import closing
 
 from ironkv.admin.client.access import Access
 from ironkv.cli.failure import confirm
@@ -36,21 +36,24 @@ def confirm_undo(access: Access, aux: Mapping[bytes, bytes], options: argparse.N
 def _find_doubt(access: Access, index: int, cluster_id: str) -> str:
     """Return why the cluster may have writes that its log up to `index` lacks, or an empty string."""
     ends = f"the undo ends at log entry {index:,}"
-    with suppress(NodeError), closing(Source([access], lambda: access.context)) as source:
-        first = index + 1
-        while (reply := source.read(first)).is_current:
-            if cluster_id not in ("", source.cluster_id):
-                return f"{ends} of cluster {cluster_id}, but this is cluster {source.cluster_id}"
-            if first > reply.applied:
-                return ""
-            if not reply.entries:
-                break
-            for entry in reply.entries:
-                stamp_ms, lines = lines_of(entry)
-                if line := next((line for line in lines if line.write), None):
-                    command = shown(line.words[0])
-                    return f"{ends}, but the cluster has got {command} at {utc_time(stamp_ms)}"
-            first = reply.entries[-1].index + 1
-    # The node no longer has the entries, or this user may not read them.
+    cause = "the node no longer has the later entries, or is not up to date"
+    try:
+        with closing(Source([access], lambda: access.context)) as source:
+            first = index + 1
+            while (reply := source.read(first)).is_current:
+                if cluster_id not in ("", source.cluster_id):
+                    return f"{ends} of cluster {cluster_id}, but this is cluster {source.cluster_id}"
+                if first > reply.applied:
+                    return ""
+                if not reply.entries:
+                    break
+                for entry in reply.entries:
+                    stamp_ms, lines = lines_of(entry)
+                    if line := next((line for line in lines if line.write), None):
+                        command = shown(line.words[0])
+                        return f"{ends}, but the cluster has got {command} at {utc_time(stamp_ms)}"
+                first = reply.entries[-1].index + 1
+    except NodeError as error:  # for example, this user may not read the entries
+        cause = f"the later entries cannot be read ({error})"
     last = max(node.number("ironkv_journal_last_index") for node in read_status(access))
-    return f"{ends}, but the cluster is at entry {last:,}" if last > index else ""
+    return f"{ends}, but the cluster is at entry {last:,}, and {cause}" if last > index else ""
