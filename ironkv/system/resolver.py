@@ -71,7 +71,7 @@ class Resolver:
 
         With `accepts_stale`, this waits for DNS only if the name has never had an address.
         """
-        if _is_ip(host):
+        if is_ip_address(host):
             return ResolvedHost(host, (host,))
         name = self._name(host)
         name.refresh()
@@ -87,7 +87,7 @@ class Resolver:
         Call this regularly. It starts a background lookup at most every `PREFETCH_S` seconds, or every
         `PREFETCH_RETRY_S` seconds while the name has no address.
         """
-        if _is_ip(host):
+        if is_ip_address(host):
             return
         name = self._name(host)
         interval_s = PREFETCH_S if name.ips else PREFETCH_RETRY_S
@@ -143,7 +143,7 @@ async def _connect(protocol: P, ip: str, port: int, context: ssl.SSLContext | No
 
 
 @lru_cache(maxsize=1024)
-def _is_ip(host: str) -> bool:
+def is_ip_address(host: str) -> bool:
     try:
         ip_address(host)
     except ValueError:

@@ -7,7 +7,6 @@ on_follower_write = "redirect". In the other modes, a node presents itself as a 
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Collection
 from itertools import chain, compress, islice
 from typing import Final
@@ -25,6 +24,7 @@ from ironkv.state.commands.slot_checks import NO_OWNER
 from ironkv.state.commands.table import Args
 from ironkv.state.slot_ranges import bits_of, format_ranges
 from ironkv.state.slots import SLOTS, slot_of
+from ironkv.system.resolver import is_ip_address
 
 LAST: Final = SLOTS - 1
 HELP: Final = help_of(
@@ -87,7 +87,7 @@ class ClusterCommands(Feature):
         if peer.has_failed:
             flags.append("fail")
         address = f"{peer.host}:{peer.port_for(client)}@{peer.cluster_port}"
-        if not _is_address(peer.host):
+        if not is_ip_address(peer.host):
             address += f",{peer.host}"
         master_id = "-"
         if not peer.is_master and shard.master is not None:
@@ -162,7 +162,7 @@ class ClusterCommands(Feature):
             shown[b"tls-port"] = peer.ports.tls
         shown[b"ip"] = peer.host.encode()
         shown[b"endpoint"] = peer.host.encode()
-        if not _is_address(peer.host):
+        if not is_ip_address(peer.host):
             shown[b"hostname"] = peer.host.encode()
         return shown | {
             b"role": b"master" if peer.is_master else b"replica",
@@ -319,15 +319,6 @@ def _slot(text: bytes, error_text: str) -> int:
     if not 0 <= slot < SLOTS:
         raise CommandError(error_text)
     return slot
-
-
-def _is_address(host: str) -> bool:
-    """Return whether a host is an IP address and not a name."""
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def _number_of_slot(text: bytes) -> int:

@@ -467,19 +467,22 @@ class SnapshotReceiver:
         if manifest is not self._manifest:
             return  # another snapshot has replaced this one
         if error is not None:
-            log.error(
-                "snapshot %d from %s could not be stored: %s. The transfer will start again. Check the disk "
-                "and its free space",
-                manifest.index,
-                self._from,
-                error,
-            )
-            self.abandon()
+            self._abandon_unstored(manifest, error)
         elif self._snapshots.covers(manifest.index):
             log.info("snapshot %d is not needed: this node has one that is at least as new", manifest.index)
             self.abandon()
         elif last:
             self._verify(manifest)
+
+    def _abandon_unstored(self, manifest: Manifest, error: BaseException) -> None:
+        log.error(
+            "snapshot %d from %s could not be stored: %s. The transfer will start again. Check the disk "
+            "and its free space",
+            manifest.index,
+            self._from,
+            error,
+        )
+        self.abandon()
 
     def abandon(self) -> None:
         """Abort the transfer. The next offer starts from the beginning."""
@@ -500,14 +503,7 @@ class SnapshotReceiver:
 
     def _finished(self, manifest: Manifest, error: BaseException | None) -> None:
         if error is not None:  # for example a full disk; the previous snapshot is still current
-            log.error(
-                "snapshot %d from %s could not be stored: %s. The transfer will start again. Check the disk "
-                "and its free space",
-                manifest.index,
-                self._from,
-                error,
-            )
-            self.abandon()
+            self._abandon_unstored(manifest, error)
         else:
             self._load(manifest)
 

@@ -184,8 +184,13 @@ def is_current(client: Client) -> bool:
     match client.call("IRONKV", "ENTRIES", 0):  # no log has an entry 0, so none is sent
         case [bytes(), int(is_confirmed), *_]:
             return bool(is_confirmed)
-    raise InvalidReply(
-        "the server's answer is not a reply to IRONKV ENTRIES: check that the server is an IronKV node"
+    raise not_a_reply("IRONKV ENTRIES")
+
+
+def not_a_reply(command: str) -> InvalidReply:
+    """Return the error for an answer that does not have the form of a node's reply to `command`."""
+    return InvalidReply(
+        f"the server's answer is not a reply to {command}: check that the server is an IronKV node"
     )
 
 

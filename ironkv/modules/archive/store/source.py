@@ -273,10 +273,7 @@ class Source:
             match self._connected().call("IRONKV", "ARCHIVED", archive):
                 case [int(uploaded), bytes(packed)]:
                     return uploaded, msgspec.json.decode(packed, type=Ancestry).origins
-            raise InvalidReply(
-                "the server's answer is not a reply to IRONKV ARCHIVED: check that the server is an "
-                "IronKV node"
-            )
+            raise backup_file.not_a_reply("IRONKV ARCHIVED")
         except (OSError, ErrorReply, InvalidReply, msgspec.MsgspecError) as error:
             raise self._failed(error) from None
 
@@ -300,10 +297,7 @@ class Source:
             match self._connected().call("IRONKV", "ARCHIVED", archive, "SKIPS"):
                 case bytes(names):
                     return skips_in(names)
-            raise InvalidReply(
-                "the server's answer is not a reply to IRONKV ARCHIVED: check that the server is an "
-                "IronKV node"
-            )
+            raise backup_file.not_a_reply("IRONKV ARCHIVED")
         except (OSError, ErrorReply, InvalidReply) as error:
             raise self._failed(error) from None
 
@@ -326,12 +320,7 @@ class Source:
                     self.is_shard = False
                 with suppress(ValueError, Mismatch):
                     return EntriesReply(bool(is_current), first_index, applied, unpack_entries(packed))
-        raise self._failed(
-            InvalidReply(
-                "the server's answer is not a reply to IRONKV ENTRIES: check that the server is an IronKV "
-                "node"
-            )
-        )
+        raise self._failed(backup_file.not_a_reply("IRONKV ENTRIES"))
 
     def _leave_foreign_node(self, cluster_id: str) -> ForeignNode:
         """Forget the members that the current node has named, and return the error for that node."""
