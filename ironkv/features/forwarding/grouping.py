@@ -47,7 +47,6 @@ class Grouping:
 
     def __init__(self, server: Server, transactions: Transactions) -> None:
         self._loop = server.loop
-        self._keyspace = server.group.keyspace
         self._command_stats = server.command_stats
         self._transactions = transactions
 

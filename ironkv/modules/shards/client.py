@@ -48,13 +48,13 @@ def leader_of(shard: ShardInfo, access: Access, patience_s: float = PATIENCE_S) 
     return ClusterClient(access, members, shard.name, patience_s)
 
 
-def first_leader(access: Access, patience_s: float = PATIENCE_S) -> ClusterClient:
+def first_leader(access: Access) -> ClusterClient:
     """Return the leader of the first shard, or of the cluster if it has no shards. Raises Unreachable."""
     with access.connect() as client:
         status = status_of(client)
     if status is None or status.shard == status.shards[0].name:
-        return ClusterClient(access, patience_s=patience_s)
-    return leader_of(status.shards[0], access, patience_s)
+        return ClusterClient(access, patience_s=PATIENCE_S)
+    return leader_of(status.shards[0], access)
 
 
 def found(first: ClusterClient) -> ShardingStatus:

@@ -40,9 +40,9 @@ def dump(value: Value, version: int = VERSION) -> bytes:
     return _with_footer(encode(value, version), version)
 
 
-def dump_libraries(texts: Iterable[bytes], version: int = VERSION) -> bytes:
+def dump_libraries(texts: Iterable[bytes]) -> bytes:
     """Return the payload of function libraries."""
-    return _with_footer(b"".join(bytes((LIBRARY,)) + string(text) for text in texts), version)
+    return _with_footer(b"".join(bytes((LIBRARY,)) + string(text) for text in texts), VERSION)
 
 
 def _with_footer(content: bytes, version: int) -> bytes:

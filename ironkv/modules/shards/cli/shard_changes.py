@@ -169,7 +169,7 @@ def _require(cluster: ClusterClient, steps: Sequence[str]) -> None:
 # -- the way back
 
 
-def check_alone(first: ClusterClient, status: ShardingStatus) -> None:
+def check_alone(status: ShardingStatus) -> None:
     """Raise Refused unless the first shard can give up its map."""
     if others := [shard.name for shard in status.shards[1:]]:
         raise Refused(

@@ -450,7 +450,7 @@ def disable(options: argparse.Namespace) -> int:
                 raise Refused(shard_changes.UNJOINED)
             text = f"{first.name} has no shards"
         else:
-            shard_changes.check_alone(first, status)
+            shard_changes.check_alone(status)
             say(options, shard_changes.DISABLING.format(name=first.name))
             text = DRY
             if not options.dry_run:

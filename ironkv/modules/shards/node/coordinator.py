@@ -11,8 +11,6 @@ from its predecessor, and a lost message only causes a delay.
 
 from __future__ import annotations
 
-import logging
-
 from ironkv.modules.shards.machine.effects import Finish, Learn, RestartMove, SetMembers
 from ironkv.modules.shards.node.directory import Directory
 from ironkv.modules.shards.node.histories import HistoryCheck
@@ -21,15 +19,12 @@ from ironkv.modules.shards.node.own_log import OwnLog
 from ironkv.modules.shards.state.shard_map import Move, ShardMember
 from ironkv.server.admission import Need
 
-log = logging.getLogger(__name__)
-
 
 class Coordinator:
     """Both sides of the map's distribution: the first shard sends the map, and the others record it."""
 
     def __init__(self, own: OwnLog, directory: Directory, check: HistoryCheck) -> None:
         self._own = own
-        self._group = own.group
         self._directory = directory
         self._check = check
         self._spread = 0
