@@ -3928,6 +3928,13 @@ PLANTS: Final = (
         (SHARDS,),
     ),
     Plant(
+        "shards: clients get errors while a shard with slow disks is committing",
+        "modules/shards/node/own_log.py",
+        "return self.leads and bool(self.in_flight or self.shared_requests)",
+        "return False",
+        ("tests/modules/shards/node/test_slow_disks.py",),
+    ),
+    Plant(
         "shards, M6: the pause ends after a fixed time",
         "modules/shards/node/gate.py",
         "            self._refuses = True\n",

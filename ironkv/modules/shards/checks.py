@@ -137,9 +137,9 @@ def _moves(cluster: AllShards) -> Iterator[Finding]:
             yield trouble(
                 "moves",
                 f"{node.number('shard_slots_held'):,} slots of {name} have been frozen for "
-                f"{duration(held_s)} by a slot move, and requests for them get TRYAGAIN. The move completes "
-                "once the source, the target and the first shard all have a leader. If the target stays "
-                "down, run `ironkv shards cancel`",
+                f"{duration(held_s)} by a slot move, and requests for them wait or get TRYAGAIN. The move "
+                "completes once the source, the target and the first shard all have a leader. If the target "
+                "stays down, run `ironkv shards cancel`",
             )
     for move in cluster.status.moves:
         if move.obstacle:

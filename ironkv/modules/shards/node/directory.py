@@ -172,6 +172,13 @@ class Directory:
             return heard
         return None
 
+    def is_committing(self, name: str) -> bool:
+        """Return whether a shard is known to be at work on a step or a command (`OwnLog.is_committing`)."""
+        if name == self._own.sharding.name:
+            return self._own.is_committing
+        heard = self.fresh(name)
+        return heard is not None and heard.heartbeat.is_committing
+
     def is_silent(self, name: str) -> bool:
         """Return whether a shard has not been heard for `silent_ms`, although this node has listened."""
         has_listened = self._group.scheduler.monotonic_ms() >= self._began_ms + self.silent_ms
@@ -263,6 +270,7 @@ class Directory:
             in_map=sharding.own is not None,
             newest_place=sharding.newest_place,
             reports=tuple(self._report(each.id) for each in members),
+            is_committing=self._own.is_committing,
         )
 
     def _report(self, node: str) -> MemberReport:

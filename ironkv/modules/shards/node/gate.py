@@ -39,7 +39,7 @@ from ironkv.state.slot_ranges import bits_of, table_of
 from ironkv.state.slots import BRACE, SLOTS, slot_of
 
 HOLD_MS: Final = 3_000.0
-"""Maximum time for which requests wait for the end of a hand-over.
+"""Time for which requests wait for the end of a hand-over, while none of its shards is committing a step.
 
 After that they get TRYAGAIN. The slots stay frozen, because the target may already own them.
 """
@@ -69,8 +69,10 @@ class SlotGate(Gate):
         """The move whose slots are being handed over. Requests for these slots wait."""
         self._held_ms = 0.0
         """Monotonic time at which `_held` last changed."""
+        self._advanced_ms = 0.0
+        """Monotonic time at which the hand-over began, or at which one of its shards was last committing."""
         self._refuses = False
-        """Whether the hand-over has lasted longer than `HOLD_MS`."""
+        """Whether the hand-over has made no progress for `HOLD_MS`."""
         self._stopped: NotAvailable | None = None
         """The error for all clients once this node has stopped serving (see `histories`)."""
 
@@ -100,7 +102,7 @@ class SlotGate(Gate):
         if held != self._held:
             self._held = held
             self._refuses = False
-            self._held_ms = self._clients.group.scheduler.monotonic_ms()
+            self._held_ms = self._advanced_ms = self._clients.group.scheduler.monotonic_ms()
             self._clients.release(self)
 
     @property
@@ -122,8 +124,14 @@ class SlotGate(Gate):
         return self._held is not None and self._held.target == self._sharding.name and not self._refuses
 
     def poll(self) -> None:
-        """Answer the waiting requests with TRYAGAIN if the hand-over takes too long."""
-        if self._held and not self._refuses and 1000 * self.held_s >= HOLD_MS:
+        """Answer the waiting requests with TRYAGAIN if the hand-over is stuck."""
+        if self._held is None or self._refuses:
+            return
+        now = self._clients.group.scheduler.monotonic_ms()
+        names = self._held.source, self._held.target, self._sharding.map.shards[0].name
+        if any(map(self._directory.is_committing, names)):
+            self._advanced_ms = now
+        elif now - self._advanced_ms >= HOLD_MS:
             self._refuses = True
             self._clients.release(self)
 

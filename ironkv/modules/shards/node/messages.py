@@ -78,6 +78,8 @@ class Heartbeat(Struct, frozen=True, tag=10, array_like=True):
     """Highest `ShardHistory.place` that the shard has recorded. It shows whether a history is missing."""
     reports: tuple[MemberReport, ...] = ()
     """One for each of `members`, in their order."""
+    is_committing: bool = False
+    """Whether the shard is at work on something that other shards may wait for (`OwnLog.is_committing`)."""
 
 
 class HeartbeatRequest(Struct, tag=11, array_like=True):

@@ -38,6 +38,8 @@ class OwnLog(ReplyReceiver):
         self._is_awake = False
         self.in_flight: deque[Hashable] = deque()
         """Names of the steps that are submitted but not applied yet, oldest first."""
+        self.shared_requests: set[int] = set()
+        """Numbers of the commands for all shards that this node has accepted, but not answered yet."""
         self._shared = SharedState.of(group.keyspace)
         sharding = SHARDING.of(group.keyspace)
         assert sharding is not None
@@ -67,6 +69,14 @@ class OwnLog(ReplyReceiver):
         if self.is_closed:
             return False
         return group.leading and group.is_serving and group.driver.applied_term == group.driver.core.term
+
+    @property
+    def is_committing(self) -> bool:
+        """Whether this leader has accepted a step, or a command for all shards, and has not finished it.
+
+        On slow disks, that takes many seconds. Nodes that wait for this shard do not give up in that time.
+        """
+        return self.leads and bool(self.in_flight or self.shared_requests)
 
     def members(self) -> tuple[ShardMember, ...]:
         """Return the members of this shard, as this node knows them."""

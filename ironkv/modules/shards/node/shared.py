@@ -43,13 +43,13 @@ from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.tables.users import DEFAULT_NAME, User
 
 SPREAD_MS: Final = 2_000.0
-"""Maximum time for which a reply waits until the other shards have recorded the change."""
+"""Time for which a reply waits for other shards that neither have the change nor are committing it."""
 CATCH_UP_MS: Final = 2_000.0
 """Maximum time for which a request is retried after the first shard has found this node's users stale."""
 RETRY_MS: Final = 200.0
 """Interval of these retries. A request is also retried as soon as this node gets new users."""
 ANSWER_MS: Final = 6_000.0
-"""Time without an answer after which the client is told that the outcome is unknown."""
+"""Time without an answer after which the outcome is unknown, unless the first shard is still at work."""
 REQUEST_MAX: Final = 16 << 20
 """Maximum bytes of a command. `state.tables.size_limits` would refuse a longer one anyway."""
 
@@ -219,7 +219,11 @@ class SharedCommands:
             self._resolve(number, OutcomeUnknown(NO_ANSWER) if asked.retry_ms is None else STALE)
 
     def _give_up(self, asked: _Asked) -> None:
-        self._resolve(asked.request.number, OutcomeUnknown(NO_ANSWER))
+        first = self._own.sharding.map.shards[0].name
+        if asked.request.number in self._asked and self._directory.is_committing(first):
+            self._scheduler.call_later(ANSWER_MS / 1000, partial(self._give_up, asked))
+        else:
+            self._resolve(asked.request.number, OutcomeUnknown(NO_ANSWER))
 
     def _resolve(self, number: int, reply: Reply) -> None:
         if (asked := self._asked.pop(number, None)) is not None:
@@ -321,6 +325,7 @@ class FirstShardCommands:
     def _answer(
         self, envelope: Envelope, request: SharedRequest, reply: bytes | None, *, is_stale: bool = False
     ) -> None:
+        self._own.shared_requests.discard(request.number)
         self._directory.send([envelope.node], SharedResponse(request.number, reply, is_stale))
 
     def _on_request(self, envelope: Envelope, request: SharedRequest) -> None:
@@ -333,6 +338,7 @@ class FirstShardCommands:
         elif not self._asks_for_same_password(request):
             self._answer(envelope, request, OTHER_PASSWORD.wire)
         else:
+            self._own.shared_requests.add(request.number)
             done = partial(self._on_reply, envelope, request)
             _ForAllShards(self._server, envelope, request.user, done).run(request.args)
 
@@ -394,9 +400,11 @@ class FirstShardCommands:
                 self._running.remove(client)
                 self._hold(partial(self._release, client))
         if self._unsent:
-            is_spread = not self._distribution.lagging()
+            lagging = self._distribution.lagging()
             now = self._scheduler.monotonic_ms()
-            while self._unsent and (is_spread or now >= self._unsent[0].until_ms):
+            if any(map(self._directory.is_committing, lagging)):
+                self._unsent = [each._replace(until_ms=now + SPREAD_MS) for each in self._unsent]
+            while self._unsent and (not lagging or now >= self._unsent[0].until_ms):
                 self._unsent.pop(0).send()
 
     def close(self) -> None:
