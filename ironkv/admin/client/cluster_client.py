@@ -92,7 +92,8 @@ class ClusterClient:
     unreachable from this machine, and for a user who may not run RAFT STATUS.
 
     Each call searches for a usable node for at most `patience_s` seconds, and waits `answer_s` seconds for
-    each reply. With `patience_s=0`, a call tries each known node once, and never repeats its commands.
+    each reply, or twice as long after each timeout. With `patience_s=0`, a call tries each known node
+    once, and never repeats its commands.
     """
 
     def __init__(
@@ -178,10 +179,12 @@ class ClusterClient:
         search = _LeaderSearch(self.patience_s)
         replies: list[Reply] = [None] * len(commands)
         waiting = list(range(len(commands)))
+        answer_s = self._answer_s
         while waiting:
             # After a loss, only the leader will do: a follower would try two further leaders by itself.
             client = self._find_node(search, db, needs_leader=not self._any_node or bool(attempts.tried_in))
             attempts.check(self._term)
+            client.set_timeout(answer_s)
             failures = _send(client, commands, waiting, replies)
             if not failures:
                 break
@@ -191,6 +194,8 @@ class ClusterClient:
             self._leave_node(search, self._node_named_in(errors[0]))
             if unknown:
                 attempts.count_loss(self._term)
+                if isinstance(unknown[0], TimeoutError):  # the leader may only have slow disks
+                    answer_s *= 2
                 if not repeatable:
                     raise unknown[0]
             if in_order and [*failures] != waiting[-len(failures) :]:
@@ -228,7 +233,6 @@ class ClusterClient:
             self._is_address_confirmed = True
             if needs_leader and not leads:
                 return None
-            self._client.set_timeout(self._answer_s)
         if db != self._db:
             self._client.call("SELECT", db)
             self._db = db

@@ -32,6 +32,8 @@ class Nodes:
         self.allows_status = True
         self.failures: list[Exception] = []
         """Failures of the next commands. An error reply is returned, and any other one ends the leader."""
+        self.reply_s = 0.0
+        """Seconds that the reply to a command takes."""
         self.connected: list[int] = []
         self.received: list[int] = []
         """Port of each node that has got a command."""
@@ -59,6 +61,7 @@ class FakeConnection:
     def __init__(self, nodes: Nodes, port: int) -> None:
         self._nodes = nodes
         self._port = port
+        self._timeout_s = 0.0
 
     def call(self, *command: str) -> Any:
         assert command == ("RAFT", "STATUS")
@@ -74,10 +77,12 @@ class FakeConnection:
         }
 
     def pipeline(self, commands: Sequence[object]) -> list[Any]:
+        if self._nodes.reply_s > self._timeout_s:
+            raise TimeoutError
         return [self._nodes.execute(self._port) for _ in commands]
 
     def set_timeout(self, seconds: float) -> None:
-        pass
+        self._timeout_s = seconds
 
     def close(self) -> None:
         pass
@@ -96,6 +101,11 @@ def test_the_search_goes_to_the_leader_that_a_follower_names(nodes: Nodes) -> No
     assert [client.call("PING"), client.call("PING")] == [3, 3]
     assert nodes.connected == [1, 3]
     assert (client.name, client.access.name) == ("shop", "n3")
+
+
+def test_a_repeated_command_waits_longer_for_slow_disks(nodes: Nodes) -> None:
+    nodes.reply_s = 3 * cluster_client.ANSWER_S
+    assert ClusterClient(Access(port=3), patience_s=5).call("SET", "k", "v") == 3
 
 
 def test_only_the_first_node_of_all_must_answer(nodes: Nodes) -> None:
