@@ -19,7 +19,11 @@ from ironkv.state.commands.table import Args
 LANES_MAX: Final = 1 << 16
 """Maximum number of lanes that a proxy uses, and so of groups with writes that can be recorded at once."""
 RETRY_S: Final = 1.0
-"""Seconds after an unanswered or refused attempt to open a session before the next one."""
+"""Seconds after an unanswered or refused attempt to open a session before the next one.
+
+The time doubles with each unanswered attempt. On slow disks, every attempt succeeds in the end, and its
+unused session counts against the user's limit for an hour.
+"""
 
 
 @dataclass(slots=True)
@@ -69,6 +73,7 @@ class ProxySession:
         """Backend that waits for the reply to IRONKV SESSION-OPEN."""
         self._retry_at = 0.0
         """Time at which another backend may try, even if the opener still has no reply."""
+        self._wait_s = RETRY_S
         self._refused: dict[bytes, float] = {}
         """User -> time until which its clients write without a session, because the leader has refused one.
 
@@ -90,14 +95,15 @@ class ProxySession:
     def begin_opening(self, opener: object, user: bytes, now: float) -> bool:
         """Return whether `opener`, a client's connection to the leader, should now send IRONKV SESSION-OPEN.
 
-        `user` is the client's ACL user. The result is False if another attempt began less than `RETRY_S`
-        seconds ago, or if the leader has refused this user a session in that time. After True, the caller
-        must later call `opened`, `refused` or `abandon_opening`.
+        `user` is the client's ACL user. The result is False if another attempt may still be answered, or if
+        the leader has just refused this user a session (`RETRY_S`). After True, the caller must later call
+        `opened`, `refused` or `abandon_opening`.
         """
         if now < max(self._retry_at, self._refused.get(user, 0.0)):
             return False
+        self._wait_s = 2 * self._wait_s if self.is_opening else RETRY_S
         self._opener = opener
-        self._retry_at = now + RETRY_S
+        self._retry_at = now + self._wait_s
         return True
 
     def abandon_opening(self, opener: object) -> None:
