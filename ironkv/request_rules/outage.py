@@ -30,7 +30,9 @@ from ironkv.state.commands.table import Command
 FAILOVER_S: Final = 3.0
 """Seconds without a leader after which a failover counts as an outage.
 
-A dead or frozen leader is usually replaced within 0.6 s, and within 2 s with an election timeout of 1 s.
+A dead or frozen leader is usually replaced within 0.6 s, and within 2 s with an election timeout of 1 s. A
+failover on slow disks takes longer, and deliberately counts as an outage: clients time out and send their
+requests again whatever the cause, so the copies of those that have hung up must be dropped.
 """
 
 
