@@ -38,7 +38,7 @@ log = logging.getLogger(__name__)
 ANSWER_S: Final = 40.0
 """Timeout of a reply in seconds. It must be longer than a membership change may take."""
 TIMEOUT_S: Final = 10.0
-"""Seconds for which the join is retried. When all machines boot together, the member may still be down."""
+"""Seconds for which a silent member is retried. When all machines boot together, it may still be down."""
 AGAIN_S: Final = 0.5
 
 
@@ -58,14 +58,20 @@ def first_configuration(settings: Settings) -> Configuration:
 
 
 def _join_with_retry(settings: Settings) -> Configuration:
-    """Call `join`, and retry for `TIMEOUT_S` while that may help. Raises FatalError or OSError."""
+    """Call `join`, and retry while that may help. Raises FatalError or OSError.
+
+    There is no time limit while the member answers, because on slow disks an election or a change of the
+    members can take any time.
+    """
     until = time.monotonic() + TIMEOUT_S
     last_error = ""
     while True:
         try:
             return join(settings)
         except OSError as error:
-            if time.monotonic() > until:
+            if isinstance(error.__cause__, ErrorReply):
+                until = time.monotonic() + TIMEOUT_S
+            elif time.monotonic() > until:
                 raise
             if str(error) != last_error:
                 last_error = str(error)
