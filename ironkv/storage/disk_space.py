@@ -20,8 +20,10 @@ grown so far. The journal's *map* is LMDB's size limit for it, `journal.map_size
 
 from __future__ import annotations
 
+import fcntl
 import os
 import sys
+from contextlib import suppress
 from math import ceil
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -52,6 +54,8 @@ LARGE: Final = 1 << 20
 
 Smaller entries need no check, because they fit into the reserve.
 """
+BTRFS_IOC_SYNC: Final = 0x9408
+"""The ioctl behind `btrfs filesystem sync` (linux/btrfs.h). Other file systems reject it."""
 
 
 def _space(path: Path) -> os.statvfs_result:
@@ -76,6 +80,20 @@ def free_bytes(path: Path) -> int:
     """
     space = _space(path)
     return space.f_bavail * space.f_frsize
+
+
+def update_free_bytes(path: Path) -> None:
+    """Make `free_bytes` account for all writes so far. This may wait for the disk.
+
+    Btrfs updates its free space only when it commits a transaction, by default every 30 s, and an fsync does
+    not do that. So it may still report 39 MB after 23 MB of them were written and synced.
+    """
+    with suppress(OSError):
+        directory = os.open(path, os.O_RDONLY)
+        try:
+            fcntl.ioctl(directory, BTRFS_IOC_SYNC)
+        finally:
+            os.close(directory)
 
 
 def is_full(path: Path) -> bool:
@@ -235,6 +253,8 @@ class DiskSpace:
         self._quota = quota
         self._reserve = reserve
         self._map_size = map_size
+        self._uncounted = 0
+        """Bytes of snapshots that the file system may not have subtracted from its free space yet."""
 
     @property
     def reserve(self) -> int:
@@ -262,6 +282,11 @@ class DiskSpace:
         The last write of a snapshot (`is_last`) may use the reserve, because a complete snapshot lets the
         node trim the journal. That write must only leave 1 MiB (`FULL_BYTES`) free for the trimming.
         """
+        self._uncounted += size
+        # The other half is for the journal's writes, which may be uncounted too.
+        if self._uncounted > (self.free - self.reserve - for_journal) // 2:
+            update_free_bytes(self._path)
+            self._uncounted = size
         left = self.free - size
         if (size <= reusable or is_last) and left >= FULL_BYTES:
             return True

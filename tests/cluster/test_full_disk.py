@@ -17,7 +17,6 @@ from pathlib import Path
 import pytest
 
 from ironkv.admin.client.connection import ErrorReply
-from ironkv.storage.disk_space import filesystem
 from ironkv.testing import Cluster, Node, Server, wait_for
 from tests.programs import MKFS
 from tests.small_disk import fill_completely, small_disk
@@ -125,12 +124,8 @@ def test_overwrites_are_never_refused_on_a_disk_of_four_times_the_data(tmp_path:
     print(f"the longest pipeline took {longest_s:.2f} s")
 
 
-def test_snapshot_without_room_stops_new_data_and_leaves_the_reserve(
-    disk: Path, node: Node, request: pytest.FixtureRequest
-) -> None:
+def test_snapshot_without_room_stops_new_data_and_leaves_the_reserve(disk: Path, node: Node) -> None:
     """The entries of COPY are short, so only a snapshot shows how much data they have added."""
-    reason = "Btrfs needs new blocks for reused pages (docs/reference/known-faults.md#disk-space)"
-    request.applymarker(pytest.mark.xfail(filesystem(disk) == "btrfs", reason=reason, strict=False))
     copies = [f"copy{number}" for number in range(600)]
     with node.connect(30) as client:
         client.call("SET", "original", os.urandom(100_000))

@@ -49,6 +49,20 @@ def test_only_the_end_of_a_snapshot_may_use_the_reserve(
     assert not disk.for_snapshot(MB, 0, is_last=False)
 
 
+def test_a_snapshot_leaves_the_reserve_although_the_free_space_is_counted_late(
+    disk: DiskSpace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Btrfs subtracts a write from its free space only at its next commit."""
+    free = RESERVE + 1000 * MB
+    reported = [free]
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: reported[-1])
+    monkeypatch.setattr(disk_space, "update_free_bytes", lambda path: reported.append(free))
+    while free > 0 and disk.for_snapshot(2 * MB, 0, is_last=False):
+        free -= 2 * MB
+    assert RESERVE <= free <= RESERVE + 8 * MB
+    assert len(reported) <= 10, "only a few of the 500 writes wait for a commit"
+
+
 def holding(saved_mb: int, unsaved_mb: int = 0, journal_mb: int = 100) -> DiskUsage:
     """Return the usage of a disk that has 1,000 MiB beside its reserve."""
     return DiskUsage(
