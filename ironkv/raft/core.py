@@ -14,7 +14,7 @@ caught up yet (voters.py).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from math import inf
 from random import Random
 from typing import Final
@@ -203,9 +203,12 @@ class RaftCore:
         """Replication progress of each follower (read-only); empty unless this node leads."""
         return self._lead.followers if self._lead is not None else {}
 
-    def needs_snapshot(self) -> tuple[str, ...]:
-        """Return the connected followers that need a snapshot; empty unless this node leads."""
-        return self._lead.needs_snapshot() if self._lead is not None else ()
+    def needs_snapshot(self, requesters: Collection[str] = ()) -> tuple[str, ...]:
+        """Return the followers to which a snapshot may be sent; empty unless this node leads.
+
+        They need compacted entries, or they are among the `requesters`, which have asked for a snapshot.
+        """
+        return self._lead.needs_snapshot(requesters) if self._lead is not None else ()
 
     def lowest_match(self, now: float) -> int:
         """Return the index up to which the log can be compacted without making a follower need a snapshot.
@@ -636,11 +639,7 @@ class RaftCore:
 
     def _on_append(self, message: Append, now: float) -> None:
         if message.term < self._hard.term:
-            # Reply with the current term, so that a leader that was cut off and replaced steps down.
-            # The sender may lead the current term by now, and must not take the old round for a new one.
-            recovering = self._hard.recovering
-            reply = AppendReply(self._me, message.sender, self._hard.term, 0, None, recovering=recovering)
-            self._outbox.append(reply)
+            self._answer_earlier_leader(message)
             return
         if message.term == self._hard.term and self.leader not in (None, message.sender):
             if self._lead is not None and self._is_member(message.sender):
@@ -651,11 +650,12 @@ class RaftCore:
                 )
             return
         continues = message.prev_index == self._log.last_index and message.prev_term == self._log.last_term
-        if not continues and self._log.differs_below_commit(
-            message.prev_index, message.prev_term, message.entries
+        if not continues and (
+            self._log.differs_below_commit(message.prev_index, message.prev_term, message.entries)
+            or any(map(self._log.has_other_version, message.entries))
         ):
             if self._is_member(message.sender):
-                raise LeaderLacksWrites(message.sender, self._log.commit)
+                raise LeaderLacksWrites(message.sender)
             return  # the sender leads another cluster, so this node's log is not at fault
         if message.term > self._hard.term or self.leader != message.sender or self.role is not FOLLOWER:
             self._become_follower(message.term, message.sender, now)
@@ -664,6 +664,25 @@ class RaftCore:
         self._stickiness.heard_leader(message.term, message.round, now)
         self._deadline = now + self._patience
         self._follower.handle_append(message, self._stickiness.heard_round[1])
+
+    def _answer_earlier_leader(self, message: Append) -> None:
+        """Answer an Append of an earlier term, which normally comes from a leader that has been replaced.
+
+        But the sender may also lead a majority that was started from older copies of its disks. If it stepped
+        down, this node could win the election with its later entries, and that majority would have to exit.
+        So a node that has such entries and no leader asks for a read index instead. A replaced leader cannot
+        get a majority to confirm one, and soon steps down for that reason. The request's ID is the term of
+        this node's last entry, which tells `_on_read_index_reply` what the reply proves.
+        """
+        hard = self._hard
+        last_term = self._log.last_term
+        if self.leader is None and last_term > message.term and self._is_member(message.sender):
+            self._outbox.append(ReadIndex(self._me, message.sender, hard.term, last_term))
+            return
+        # The current term makes the sender step down. But the sender may lead that term by now, and must not
+        # take the old round for a new one.
+        reply = AppendReply(self._me, message.sender, hard.term, 0, None, recovering=hard.recovering)
+        self._outbox.append(reply)
 
     # -- promises -------------------------------------------------------------------------------------
 
@@ -879,17 +898,22 @@ class RaftCore:
 
     def _on_read_index(self, message: ReadIndex, now: float) -> None:
         if self._lead is not None and self._is_member(message.sender):
-            self._lead.read(message.read_id, message.sender, now)
+            # A node in a later term exits on the answer, which therefore must not depend on any clock.
+            self._lead.read(message.read_id, message.sender, now, by_lease=message.term <= self._hard.term)
         else:
             self._outbox.append(
                 ReadIndexReply(self._me, message.sender, self._hard.term, message.read_id, None)
             )
 
     def _on_read_index_reply(self, message: ReadIndexReply) -> None:
+        log = self._log
+        # A majority has confirmed the sender after it had elected a leader in the later term `read_id`
+        # (`_answer_earlier_leader`). The IDs of clients' reads are far above any term.
+        if message.index is not None and message.term < message.read_id <= log.last_term:
+            raise LeaderLacksWrites(message.sender)
         # A read index names an entry of the leader's own term. If this node has committed an older entry
         # there, the read would return data that the leader does not have.
-        log = self._log
         is_committed = message.index is not None and message.index <= log.commit
         if is_committed and log.last_term < message.term and message.sender == self.leader:
-            raise LeaderLacksWrites(message.sender, log.commit)
+            raise LeaderLacksWrites(message.sender)
         self._forwarded.answered(message.read_id, message.index)

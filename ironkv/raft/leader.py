@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import sys
 from collections import deque
+from collections.abc import Collection
 from dataclasses import dataclass
 from math import inf
 from typing import Final
@@ -35,7 +36,7 @@ from ironkv.raft.messages import (
     ReadIndexReply,
     TimeoutNow,
 )
-from ironkv.raft.progress import REPLICATE, Progress
+from ironkv.raft.progress import PROBE, REPLICATE, Progress
 from ironkv.raft.reads import LEASE_FRACTION, ReadQueue, Rounds, WaitingRead
 
 TRANSFER_ROUNDS: Final = 1 << 20
@@ -243,8 +244,9 @@ class Leader:
 
     def _add_followers(self, now: float) -> None:
         """Start replicating to members that are new in the current configuration, even if uncommitted."""
+        is_fresh = self._log.last_term < self.term  # a member that is added later may have been one before
         for peer in sorted(self._members.current.everybody - {self._me} - self.followers.keys()):
-            self.followers[peer] = Progress(self._log.last_index + 1, now)
+            self.followers[peer] = Progress(self._log.last_index + 1, now, is_fresh=is_fresh)
 
     def _go_on_changing(self, now: float) -> None:
         """Take the next step of a membership change, once the current configuration is committed.
@@ -318,6 +320,11 @@ class Leader:
         progress = self.followers.get(reply.sender)
         if progress is None:
             return
+        if progress.is_fresh:
+            if reply.match is not None and reply.match >= self.first_of_term:
+                self._contradict(reply.sender, reply.match)
+                return
+            progress.is_fresh = False
         progress.heard = now
         if progress.lost:
             self.peer_back(reply.sender, now)
@@ -340,9 +347,9 @@ class Leader:
             progress.rejected(self._log.last_with_term_up_to(reply.hint_term, reply.hint_index), round_number)
             if progress.next < next_before:
                 self.delivery.on_loss(reply.sender)
+        elif progress.flow is PROBE and (agreed := max(reply.match, progress.next - 1)) < self.first_of_term:
+            self._send_for_comparison(reply.sender, agreed)
         if progress.round < reply.round <= self.rounds.number and not progress.is_rolled_back:
-            if reply.match is not None and reply.match >= max(self.first_of_term, progress.next):
-                self._challenge(reply.sender, reply.match)
             progress.round = reply.round
             self._confirm_round()
             for each in self.followers.values():
@@ -361,19 +368,32 @@ class Leader:
         if self._members.current.learners:
             self._consider_promotion(reply.sender, progress, now)
 
-    def _challenge(self, peer: str, match: int) -> None:
-        """Make a follower compare an entry of this term that it has acknowledged, but was never sent.
+    def _contradict(self, peer: str, match: int) -> None:
+        """Make a follower exit that has committed entries beyond those which this leader was elected with.
 
-        A follower acknowledges all that it has committed, and may have got the entry with a snapshot. But if
-        a majority was started from older copies of its disks, the follower has committed other entries. The
-        heartbeat then contradicts its log, so the follower exits and keeps its data. The heartbeat names this
-        term's first entry, or says with the term 0 that this log has no entry at `match` at all.
+        This leader has sent the follower nothing but heartbeats. So the entries are from before a majority
+        was started from older copies of its disks, even if they have this term. The term 0 in the heartbeat
+        contradicts any entry, so the follower exits and keeps its data.
+        """
+        heartbeat = Append(self._me, peer, self.term, match, 0, self._log.commit, self.rounds.number, ())
+        self._outbox.append(heartbeat)
+
+    def _send_for_comparison(self, peer: str, index: int) -> None:
+        """Send the last entry on which the logs seem to agree, so that the follower compares its content.
+
+        Raft takes two entries with the same index and term for equal (§5.3). But a majority that is started
+        from older copies of its disks uses the same terms again. The follower would then put this leader's
+        entries on top of different ones, and serve data that no other node has. A large entry is not sent,
+        because it would delay every failover.
         """
         log = self._log
-        index, term = (self.first_of_term, self.term) if match <= log.last_index else (match, 0)
-        self._outbox.append(
-            Append(self._me, peer, self.term, index, term, log.commit, self.rounds.number, ())
-        )
+        entry = log.readable(index)
+        if entry is not None and len(entry.data) <= self._config.append_bytes:
+            prev = index - 1
+            number = self.rounds.number
+            self._outbox.append(
+                Append(self._me, peer, self.term, prev, log.term(prev), log.commit, number, (entry,))
+            )
 
     def counts(self, peer: str) -> bool:
         """Return whether a follower's replies count toward a majority (see voters.py for exceptions)."""
@@ -399,10 +419,14 @@ class Leader:
             return self.rounds.confirmed >= self.followers[peer].recovering_since
         return self.counts(peer)
 
-    def needs_snapshot(self) -> tuple[str, ...]:
-        """Return the connected followers that need entries from before the start of the log."""
+    def needs_snapshot(self, requesters: Collection[str]) -> tuple[str, ...]:
+        """Return the responding followers that need compacted entries, or are among the `requesters`."""
         first = self._log.first_index
-        return tuple(peer for peer, each in self.followers.items() if each.next < first and not each.lost)
+        return tuple(
+            peer
+            for peer, each in self.followers.items()
+            if (each.next < first or peer in requesters) and not (each.lost or each.is_fresh)
+        )
 
     def lowest_match(self, now: float) -> int:
         """Return the highest index that all reachable followers have, except those that need a snapshot."""
@@ -477,11 +501,11 @@ class Leader:
             return -inf
         return self.rounds.confirmed_sent + LEASE_FRACTION * self._config.election_timeout_ms
 
-    def read(self, read_id: int, requester: str | None, now: float) -> None:
+    def read(self, read_id: int, requester: str | None, now: float, *, by_lease: bool = True) -> None:
         read = WaitingRead(read_id, requester)
         if requester is not None and requester not in self.followers:
             self._answer(read, None)  # a removed node must not serve reads
-        elif self.lease_holds(now):
+        elif by_lease and self.lease_holds(now):
             self._answer(read, self._log.commit)
         else:
             self._reads.add(read)

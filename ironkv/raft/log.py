@@ -31,7 +31,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from ironkv.errors import FatalError, InvariantViolation
+from ironkv.errors import DamagedEntry, FatalError, InvariantViolation
 from ironkv.raft.messages import Entry
 
 ENTRY_OVERHEAD: Final = 96
@@ -160,6 +160,19 @@ class Log:
             for index, term in named
             if index <= self.commit
         )
+
+    def has_other_version(self, entry: Entry) -> bool:
+        """Return whether this log has an entry with the same index and term, but with other content."""
+        if not self.matches(entry.index, entry.term):
+            return False
+        return self.readable(entry.index) not in (None, entry)
+
+    def readable(self, index: int) -> Entry | None:
+        """Return the entry at `index`, or None if it is compacted or corrupt."""
+        try:
+            return self.slice(index, index, 0)[0] if index >= self.first_index else None
+        except DamagedEntry:
+            return None
 
     def up_to_date(self, last_index: int, last_term: int) -> bool:
         """Return whether a log with this last entry is at least as complete as this one (§5.4.1)."""

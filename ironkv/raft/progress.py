@@ -37,6 +37,7 @@ class Progress:
         "goal",
         "goal_set",
         "heard",
+        "is_fresh",
         "is_rolled_back",
         "lost",
         "match",
@@ -47,7 +48,9 @@ class Progress:
         "round",
     )
 
-    def __init__(self, next_index: int, now: float) -> None:
+    def __init__(self, next_index: int, now: float, *, is_fresh: bool = False) -> None:
+        self.is_fresh = is_fresh
+        """Whether the follower has not replied since the term began. Until then it gets only heartbeats."""
         self.match = 0
         """Raft's matchIndex: the last entry known to be on the follower's disk. Reset if the disk is lost."""
         self.match_round = 0

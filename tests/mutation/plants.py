@@ -881,8 +881,8 @@ PLANTS: Final = (
         also=(
             (
                 "raft/core.py",
-                " and self._is_member(message.sender):\n            self._lead.read(",
-                ":\n            self._lead.read(",
+                " and self._is_member(message.sender):\n            # A node in a later term",
+                ":\n            # A node in a later term",
             ),
         ),
     ),
@@ -1224,14 +1224,43 @@ PLANTS: Final = (
     Plant(
         "an acknowledgement beyond the leader's log is ignored",
         "raft/leader.py",
-        "self._challenge(reply.sender, reply.match)",
+        "self._contradict(reply.sender, reply.match)",
         "pass",
+    ),
+    Plant(
+        "entries with the same index and term are taken for equal",
+        "raft/leader.py",
+        "self._send_for_comparison(reply.sender, agreed)",
+        "pass",
+        ("tests/replication/test_rollbacks.py",),
+    ),
+    Plant(
+        "a follower gets a snapshot before its first reply",
+        "raft/leader.py",
+        "not (each.lost or each.is_fresh)",
+        "not each.lost",
+        ("tests/raft/test_scenarios.py",),
+    ),
+    Plant(
+        "a node with later entries deposes a restored majority",
+        "raft/core.py",
+        "if self.leader is None and last_term > message.term and",
+        "if False and",
+        ("tests/replication/test_rollbacks.py",),
+    ),
+    Plant(
+        "a replaced leader's lease stops a node with later entries",
+        "raft/core.py",
+        "by_lease=message.term <= self._hard.term",
+        "by_lease=True",
+        ("tests/replication/test_rollbacks.py",),
     ),
     Plant(
         "a compacted entry agrees with every leader",
         "raft/log.py",
         "else term > self.term(self.commit)",
         "else False",
+        ("tests/raft/test_core.py",),
     ),
     Plant(
         "a read is served from entries that the leader lacks",

@@ -157,6 +157,13 @@ def test_an_append_that_conflicts_with_committed_entries_is_a_fault() -> None:
         core.step(Append("b", "a", 2, 2, 9, 0, 1, ()), 1.0)
 
 
+def test_an_append_that_conflicts_with_compacted_entries_is_a_fault() -> None:
+    core = RaftCore(RaftConfig("a", THREE), HardState(1, None, 0), Disk(), random.Random(1), 0.0)
+    core.install(5, 1, 0.0)
+    with pytest.raises(FatalError, match="has committed writes"):
+        core.step(Append("b", "a", 2, 3, 2, 0, 1, ()), 1.0)
+
+
 def test_a_node_outside_the_configuration_cannot_stop_a_member() -> None:
     """Such a node may lead another cluster of the same name, or be damaged."""
     disk = Disk()

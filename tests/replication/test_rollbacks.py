@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 from ironkv.errors import FatalError, LeaderLacksWrites
-from ironkv.raft.messages import Append, AppendReply
+from ironkv.raft.messages import Append, AppendReply, ReadIndex
 from ironkv.replication.peers import messages
 from ironkv.storage.directory import AHEAD_FILE
 from tests.node.virtual import Cluster, VirtualNode
@@ -96,35 +96,86 @@ def test_the_round_of_an_earlier_term_is_not_repeated(cluster: Cluster, leader: 
     assert [reply.round for reply in core.ready(cluster.now).messages] == [0]
 
 
-@pytest.mark.parametrize("later_writes", [0, 40], ids=["shorter log", "longer log"])
-def test_a_node_with_writes_that_the_majority_has_lost_exits_and_keeps_them(
-    cluster: Cluster, leader: VirtualNode, later_writes: int
+def test_a_replaced_leader_with_a_stopped_clock_makes_no_node_exit(
+    cluster: Cluster, leader: VirtualNode
 ) -> None:
-    """Two nodes are started from older volume snapshots, and the third one joins them later."""
+    """A virtual machine that was suspended still believes in its lease."""
+    leader.pause()
+    cluster.isolate(leader.id)
+    suspended_at = cluster.now
+    cluster.advance(2_000)
+    name = cluster.leader().id
+    cluster.crash(name)
+    core = cluster.boot(name).nodes[name].core
+    assert leader.core.lease_holds(suspended_at)
+    core.step(Append(leader.id, name, leader.core.term, 0, 0, 0, 77, ()), cluster.now)
+    (question,) = core.ready(cluster.now).messages
+    assert isinstance(question, ReadIndex)
+    leader.core.step(question, suspended_at)
+    for message in leader.core.ready(suspended_at).messages:
+        core.step(message, cluster.now)
+
+
+def restore_two_nodes(cluster: Cluster, elections: int, later_writes: int, idle_ms: int = 2_000) -> str:
+    """Start two nodes from older copies, and let them take writes. Return the third node, which is down.
+
+    The cluster has held `elections` elections between the older copies and the third node's copy. It was
+    idle for `idle_ms` before that copy, in which time a node stores its commit index.
+    """
+    newest = cluster.leader().id
     older = [node.id for node in cluster.followers()]
     for name in older:
         cluster.crash(name)
         shutil.copytree(cluster.path / name, cluster.path / f"{name}.copy")
         cluster.boot(name).advance(200)
+    for number in range(elections):
+        cluster.elect(older[number % 2])
     for _ in range(20):
-        leader.client().ask("INCR counter")
-    cluster.advance(2_000)
-    for name in (leader.id, *older):
+        cluster.leader().client().ask("INCR counter")
+    cluster.advance(idle_ms)
+    for name in (newest, *older):
         cluster.crash(name)
     for name in older:
         shutil.rmtree(cluster.path / name)
         (cluster.path / f"{name}.copy").rename(cluster.path / name)
         cluster.boot(name)
-    for _ in range(later_writes):
-        cluster.elect().client().ask("INCR other")
     cluster.elect()
+    for _ in range(later_writes):
+        cluster.leader().client().ask("INCR other")
+    return newest
+
+
+@pytest.mark.usefixtures("leader")
+@pytest.mark.parametrize("elections", [0, 1, 3], ids=["earlier term", "same term", "later term"])
+@pytest.mark.parametrize("later_writes", [0, 40], ids=["shorter log", "longer log"])
+def test_a_node_with_writes_that_the_majority_has_lost_exits_and_keeps_them(
+    cluster: Cluster, elections: int, later_writes: int
+) -> None:
+    """Two nodes are started from older volume snapshots, and the third one joins them later."""
+    newest = restore_two_nodes(cluster, elections, later_writes)
+    leader = cluster.leader()
+    term = leader.core.term
     with pytest.raises(LeaderLacksWrites, match="this node has committed writes"):
-        cluster.boot(leader.id).advance(1_000)
-    cluster.crash(leader.id)
+        cluster.boot(newest).advance(2_000)
+    cluster.crash(newest)
+    assert leader.client().ask("INCR counter") == [1]
+    assert leader.core.term == term
     with pytest.raises(FatalError, match=r"has committed writes.*does not start while"):
-        cluster.boot(leader.id)
-    for name in older:
+        cluster.boot(newest)
+    for name in list(cluster.nodes):
         cluster.crash(name)
-    (cluster.path / leader.id / AHEAD_FILE).unlink()
-    kept = cluster.boot(leader.id).nodes[leader.id]
+    (cluster.path / newest / AHEAD_FILE).unlink()
+    kept = cluster.boot(newest).nodes[newest]
     assert kept.group.keyspace.database(0).string(b"counter") is not None
+
+
+@pytest.mark.usefixtures("leader")
+@pytest.mark.parametrize("idle_ms", [0, 2_000])
+def test_entries_with_the_same_index_and_term_are_not_taken_for_equal(cluster: Cluster, idle_ms: int) -> None:
+    """The restored nodes use a term again, and hold another election before the third node joins them."""
+    newest = restore_two_nodes(cluster, elections=1, later_writes=40, idle_ms=idle_ms)
+    cluster.elect(cluster.followers()[0].id)
+    with pytest.raises(LeaderLacksWrites):
+        cluster.boot(newest).advance(2_000)
+    cluster.crash(newest)
+    assert cluster.leader().client().ask("INCR counter") == [1]

@@ -232,12 +232,12 @@ class Persistence:
         """Take, offer and request snapshots, and trim the journal. This is due a few times a second."""
         core = self._env.driver.core
         self.disk.run_periodic(core.durable_index, now)
-        # While this node fetches the state itself, its own snapshots are of no use to others.
-        needs_snapshot = core.needs_snapshot() if not self.refetching.active else ()
         self.requests.expire(now)
+        # While this node fetches the state itself, its own snapshots are of no use to others.
+        needs_snapshot = core.needs_snapshot(self.requests.satisfiable) if not self.refetching.active else ()
         if self.disk.is_journal_too_long:
             self._sending.withdraw_old_offers()
-        self._sending.offer((*needs_snapshot, *self.requests.satisfiable))
+        self._sending.offer(needs_snapshot)
         self._scrub(now)
         needs_newer = bool(self.requests.waiting) or self.scrubber.needs_snapshot
         if needs_newer and self.compaction.entries_since <= 0:
