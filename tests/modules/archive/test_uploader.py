@@ -244,6 +244,18 @@ def test_gap_is_reported_and_its_points_are_refused(
     assert (refused.status, "inside a gap" in refused.err) == (1, True)
     assert_restores_the_node(url, node)
 
+    # The guide's remedy for a corrupt snapshot, applied to the one that ends the gap.
+    client.call("INCR", "a")
+    assert once(url, node, "--snapshot-every", 0.001).status == 0
+    _, first_after_gap, newest = catalog_of(url).snapshots
+    for name in first_after_gap.names:
+        Bucket(url).delete(name)
+    for _ in range(2):
+        (gap,) = ironkv("archive", "verify", url, "-q", "--json").json["gaps"]
+        assert (gap["from"]["index"], gap["to"]["index"]) == (inside - 1, newest.point.entry)
+        assert once(url, node).status == 0
+    assert ironkv("archive", "verify", url, "-q").status == 0
+
 
 @pytest.mark.smoke
 def test_lost_and_damaged_objects_are_noticed_while_it_runs(

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
@@ -182,11 +182,11 @@ def _own(sizes: Mapping[str, int]) -> dict[str, int]:
 class Catalog:
     """Objects of an archive at one moment."""
 
-    def __init__(self, sizes: Mapping[str, int], known: int = 0) -> None:
+    def __init__(self, sizes: Mapping[str, int], known: int = 0, gap_ends: Iterable[int] = ()) -> None:
         """Parse a listing, in which `sizes` maps each object's name to its size in bytes.
 
         `known` is the index of an entry that was uploaded earlier. If the archive ends before it, objects
-        were lost.
+        were lost. `gap_ends` has the index of the first entry after each gap that was seen earlier.
         """
         folders = {tuple(name.split("/")[1:3]) for name in sizes if _OF_SHARD.match(name)}
         if SHARDS + DESCRIPTION in sizes:  # another archive lives there, and these are its later histories
@@ -217,6 +217,8 @@ class Catalog:
                 self.ranges[-1].snapshots.append(snapshot)
             else:
                 self.ranges.append(Range([snapshot], self.chain(snapshot.point.entry)))
+        starts = (one.begin.entry for one in self.ranges if one.snapshots[0].is_start)
+        self._gap_ends = {*gap_ends, *starts}
         finished = [each.point.entry for each in self.snapshots if each.count in each.sizes]
         self._known = max([known, *finished, *(each.end.entry for each in self.segments)])
 
@@ -278,14 +280,18 @@ class Catalog:
     def gaps(self) -> Iterator[tuple[Point, Point]]:
         """Yield the points before and after each gap, in which no point can be restored.
 
-        The entries of a gap were never uploaded. Or they are the oldest ones, and the snapshot before them
-        was removed, as an operator does with a corrupt one.
+        The entries of a gap were never uploaded. Or the only snapshot before them was removed, as an operator
+        does with a corrupt one.
         """
         if self.ranges and self.segments and self.segments[0].end.entry <= self.ranges[0].begin.entry:
             yield self.segments[0].end, self.ranges[0].begin
         for before, after in zip(self.ranges, self.ranges[1:], strict=False):
-            if after.snapshots[0].is_start:
+            if self._has_gap(before, after):
                 yield before.end, after.begin
+
+    def _has_gap(self, before: Range, after: Range) -> bool:
+        """Return whether uploads started over between two ranges. If not, objects between them were lost."""
+        return any(before.end.entry < entry <= after.begin.entry for entry in self._gap_ends)
 
     def problems(self) -> list[str]:
         """Return a message for each object that has been lost, and for each that does not belong here."""
@@ -309,7 +315,7 @@ class Catalog:
         """Return a message if uploaded entries after the range `one` have been lost, or else ""."""
         end = one.end.entry
         later = next((each for each in self.ranges if each.begin.entry > end), None)
-        if later.snapshots[0].is_start if later else end >= self._known:
+        if self._has_gap(one, later) if later else end >= self._known:
             return ""
         resumes = min([each.first for each in self.segments if each.first > end], default=self._known + 1)
         last = min(resumes - 1, later.begin.entry if later else UNLIMITED)
@@ -354,8 +360,8 @@ class Catalog:
             if one is not self.ranges[-1]:
                 later = self.ranges[self.ranges.index(one) + 1]
                 raise OutOfReach(
-                    f"--at is inside a gap of the archive, between {one.end} and {later.begin}. The writes "
-                    "in this gap were never uploaded: choose an entry or time outside of the gap"
+                    f"--at is inside a gap of the archive, between {one.end} and {later.begin}: choose an "
+                    "entry or time outside of the gap"
                 )
             if min(index, time_ms) < UNLIMITED:  # writes may have followed that were never uploaded
                 raise OutOfReach(

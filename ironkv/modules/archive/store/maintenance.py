@@ -255,9 +255,9 @@ class ArchiveMaintenance:
         return errors
 
     def _describe(self, archive: Archive, catalog: Catalog, now_ms: int) -> None:
-        """Record the newest entry, and the other histories that exist now (`History.ran_beside`)."""
+        """Record the newest entry, the gaps, and the other existing histories (`History.ran_beside`)."""
         has_entry = catalog.ranges[-1].end.entry
-        archive.describe(has_entry)
+        archive.describe(has_entry, gap_ends=[after.entry for _, after in catalog.gaps()])
         whole = catalog if archive.bucket.url == archive.root.url else Catalog(archive.root.sizes())
         others = tuple(each for each in whole.histories if each != archive.cluster_id)
         described = archive.description

@@ -75,6 +75,12 @@ class Description(msgspec.Struct):
     """IDs of the other clusters that had folders in this archive while this cluster was running."""
     snapshot_keys: str = ""
     """Fingerprint of the public keys for which the newest snapshot is encrypted; empty if none or unknown."""
+    gap_ends: tuple[int, ...] = ()
+    """Index of the first restorable entry after each gap.
+
+    The name of the snapshot there says so too, but an operator removes that snapshot if it is corrupt. The
+    gap would then look like a loss of segments.
+    """
 
 
 class Frame(msgspec.Struct, array_like=True):
@@ -208,32 +214,37 @@ class Archive:
                     if name in self.side or name.startswith((SKIPS, REFUSALS))
                 }
             )
-        known = description.has_entry if description else 0
-        catalog = Catalog(self.bucket.sizes(), known)
+        known = (description.has_entry, description.gap_ends) if description else (0, ())
+        catalog = Catalog(self.bucket.sizes(), *known)
         # A listing is not atomic: it may miss both some segments and the one that replaces them meanwhile.
-        return Catalog(self.bucket.sizes(), known) if catalog.problems() else catalog
+        return Catalog(self.bucket.sizes(), *known) if catalog.problems() else catalog
 
     # -- writing
 
-    def describe(self, has_entry: int, map_id: str = "", seen: Sequence[str] = ()) -> None:
+    def describe(
+        self, has_entry: int, map_id: str = "", seen: Sequence[str] = (), gap_ends: Sequence[int] = ()
+    ) -> None:
         """Write the folder's archive.json, if its content would change.
 
         - `has_entry` is the index of an uploaded entry, by which a reader can detect lost objects.
         - `map_id` is the ID that all shards of a sharded cluster have in common.
         - `seen` has the IDs of the other clusters that had folders in the archive while this one was running.
+        - `gap_ends` has the index of the first restorable entry after each gap.
 
-        An empty `map_id` or `seen` keeps the old value. Raises Unavailable if another cluster has taken the
-        folder first.
+        An empty `map_id`, `seen` or `gap_ends` keeps the old value. Raises Unavailable if another cluster has
+        taken the folder first.
         """
         if (before := self.description) is not None:
             map_id = map_id or before.map_id
             seen = seen or before.seen
+            gap_ends = gap_ends or before.gap_ends
         keys = before.snapshot_keys if before is not None else ""
         if self.has_written_snapshot:
             keys = self.fingerprint
         description = Description(
-            FORMAT, self.cluster_id, bool(self.recipients), has_entry, map_id, self.origins, tuple(seen), keys
-        )
+            FORMAT, self.cluster_id, bool(self.recipients), has_entry, map_id, self.origins, tuple(seen),
+            keys, tuple(gap_ends),
+        )  # fmt: skip
         if description == before:
             return
         data = msgspec.json.encode(description) + b"\n"
