@@ -540,12 +540,16 @@ def test_archive_and_backup_file_are_encrypted(
 
 
 @pytest.mark.system
-def test_change_of_the_key_starts_a_snapshot(url: str, node: Server, client: Client, tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_idle", [False, True], ids=["busy", "idle"])
+def test_change_of_the_key_starts_a_snapshot(
+    url: str, node: Server, client: Client, tmp_path: Path, is_idle: bool
+) -> None:
+    client.call("INCR", "a")
     assert once(url, node).status == 0
     for snapshots in (2, 3):
         identity = pyrage.x25519.Identity.generate()
         for _ in range(2):
-            client.call("INCR", "a")
+            client.call("GET" if is_idle else "INCR", "a")
             assert once(url, node, "-r", identity.to_public()).status == 0
             assert len(catalog_of(url).snapshots) == snapshots
         assert "the older ones in plain text" in ironkv("archive", "list", url).out

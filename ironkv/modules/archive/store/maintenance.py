@@ -334,7 +334,8 @@ class ArchiveMaintenance:
     def _take_snapshot(self, archive: Archive, catalog: Catalog, now_ms: int) -> None:
         """Upload a snapshot if the newest one is old, or if a restore would have much to replay after it.
 
-        A change of the encryption keys needs one too, or every restore would still need the old key.
+        A change of the encryption keys needs one too, even if nothing was written since the newest snapshot.
+        Otherwise every restore would still need the old key.
         """
         newest = catalog.ranges[-1].snapshots[-1]
         end = catalog.ranges[-1].end
@@ -348,7 +349,7 @@ class ArchiveMaintenance:
             and described is not None
             and described.snapshot_keys != archive.fingerprint
         )
-        if not later or not (is_old or is_long or is_damaged or has_other_keys):
+        if not (has_other_keys or (later and (is_old or is_long or is_damaged))):
             return
         for untried in reversed(range(len(self.source.nodes) + 1)):
             try:
@@ -364,8 +365,12 @@ class ArchiveMaintenance:
             if not self._wait_for_proof(archive, point.entry):
                 return
             current = archive.catalog().ranges[-1:]
-            if current and current[0].snapshots[-1].point.entry < point.entry <= current[0].end.entry:
-                for write in archive.snapshot_parts(point, file, is_start=False):
+            if not current or point.entry > current[0].end.entry:
+                return
+            newest = current[0].snapshots[-1]
+            twin = newest if has_other_keys and newest.point.entry == point.entry else None
+            if twin is not None or newest.point.entry < point.entry:
+                for write in archive.snapshot_parts(point, file, is_start=False, twin=twin):
                     persistently(partial(self._write_part, write), self._stopping)
                 log.info("uploaded a snapshot of %s", point)
                 archive.describe(current[0].end.entry)

@@ -331,14 +331,20 @@ class Archive:
         """Write the frames of adjacent segments as one."""
         self._put(Segment(run[0].first, run[-1].end).name, frames)
 
-    def snapshot_parts(self, point: Point, file: IO[bytes], *, is_start: bool) -> list[Callable[[], None]]:
+    def snapshot_parts(
+        self, point: Point, file: IO[bytes], *, is_start: bool, twin: Snapshot | None = None
+    ) -> list[Callable[[], None]]:
         """Return one function for each part of a backup file, which uploads that part.
 
         Call the functions in order. Each can be retried. `is_start` marks the first snapshot of the archive,
-        or the first after a gap.
+        or the first after a gap. `twin` is an existing snapshot of the same entry. A restore uses the one
+        whose name sorts last, so the new snapshot gets the twin's name with a slightly higher token.
         """
         count = -(-file.seek(0, os.SEEK_END) // OBJECT_BYTES)
         snapshot = Snapshot(point, is_start, secrets.token_hex(4), count)
+        if twin is not None:
+            token = min(int(twin.token, 16) + 1 + secrets.randbelow(1 << 16), 0xFFFF_FFFF)
+            snapshot = Snapshot(twin.point, twin.is_start, f"{token:08x}", count)
 
         def writer(number: int) -> Callable[[], None]:
             def write() -> None:
