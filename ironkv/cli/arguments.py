@@ -256,18 +256,23 @@ def path_or_stream(text: str) -> Path | None:
     return None if text == STANDARD_STREAM else path(text)
 
 
+def url(text: str) -> str:
+    """Check the URL of an archive."""
+    from ironkv.config import archive_url  # `ironkv --help` must not pay for this import
+
+    try:
+        return archive_url.normalized(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
 def or_url(other: Callable[[str], object]) -> Callable[[str], object]:
     """Return the type of an argument that is the URL of an archive, or else has the type `other`."""
 
     def checked(text: str) -> object:
         from ironkv.config import archive_url  # `ironkv --help` must not pay for this import
 
-        if not archive_url.is_url(text):
-            return other(text)
-        try:
-            return archive_url.normalized(text)
-        except ValueError as error:
-            raise argparse.ArgumentTypeError(str(error)) from None
+        return url(text) if archive_url.is_url(text) else other(text)
 
     return checked
 

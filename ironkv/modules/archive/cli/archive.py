@@ -95,7 +95,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         actions, "accept", "Keep an archive's data after a cloned cluster has tried to upload to it", accept
     )
     for each in (running, listing, verifying, forgetting, deleting, accepting):
-        each.add_argument("archive", type=backups.url, metavar="URL", help="location of the archive")
+        each.add_argument("archive", type=arguments.url, metavar="URL", help="location of the archive")
     running.epilog = RUN_EPILOG
     verifying.epilog = VERIFY_EPILOG
     accepting.epilog = ACCEPT_EPILOG
@@ -335,12 +335,12 @@ def _begins_in_plain_text(archive: Archive, catalog: Catalog) -> bool:
 
 
 def verify(options: argparse.Namespace) -> int:
-    options.listed_s = time.time()  # ages count from the listing, because the verification may take hours
+    listed_s = time.time()  # ages count from the listing, because the verification may take hours
     found = backups.listed(options.archive, backups.identities(options))
     if options.history:
         wanted = backups.named(found, options.history)
         found = [each for each in found if wanted in (each.archive, *(one.archive for one in each.shards))]
-    facts = _each_history(options, found, partial(_verify_history, options))
+    facts = _each_history(options, found, partial(_verify_history, options, listed_s))
     for problem in _outdated(facts, options.max_age):
         facts["problems"].append(problem)
         if not options.json:
@@ -377,11 +377,11 @@ def _shown_age(age_s: float) -> str:
     return duration(abs(age_s)) + (" in the future" if age_s <= -1 else "")
 
 
-def _verify_history(options: argparse.Namespace, history: History) -> dict[str, Any]:
+def _verify_history(options: argparse.Namespace, listed_s: float, history: History) -> dict[str, Any]:
     are_shards: list[bool] = []
 
     def work(archive: Archive, catalog: Catalog) -> dict[str, Any]:
-        facts, is_shard = _verify(options, archive, catalog)
+        facts, is_shard = _verify(options, listed_s, archive, catalog)
         are_shards.append(is_shard)
         return facts
 
@@ -418,8 +418,10 @@ def _verify_together(
         line("all shards together: ok" if is_needed else "the cluster no longer has shards: ok")
 
 
-def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> tuple[dict[str, Any], bool]:
-    """Verify one archive. Return its facts, and whether it is that of a shard."""
+def _verify(
+    options: argparse.Namespace, listed_s: float, archive: Archive, catalog: Catalog
+) -> tuple[dict[str, Any], bool]:
+    """Verify one archive, listed at the time `listed_s`. Return its facts, and whether it is a shard's."""
     manifest = None
     is_shard = False
     url = archive.bucket.url
@@ -435,7 +437,7 @@ def _verify(options: argparse.Namespace, archive: Archive, catalog: Catalog) -> 
     if catalog.ranges:
         last = catalog.ranges[-1]
         for name, point in (("write", last.end), ("snapshot", last.snapshots[-1].point)):
-            ages[f"{name}_age_seconds"] = round(options.listed_s - point.time_ms / 1000, 3)
+            ages[f"{name}_age_seconds"] = round(listed_s - point.time_ms / 1000, 3)
     if not options.json:
         _print_flaws(catalog, problems)
         if problems or manifest is None:

@@ -1,4 +1,4 @@
-"""What the subcommands for backups and archives share: URLs, keys, and opening a backup file."""
+"""What the subcommands for backups and archives share: keys, histories, and opening a backup file."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from ironkv import exit_status
 from ironkv.cli import arguments
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import reading
-from ironkv.config import archive_url
 from ironkv.modules.archive.store import bucket, encryption, histories
 from ironkv.modules.archive.store.backup_file import Reader
 from ironkv.modules.archive.store.catalog import shown_time
@@ -23,14 +22,6 @@ from ironkv.modules.archive.store.objects import Archive
 
 SUFFIX: Final = ".backup"
 """Suffix of the file names in the backup of a sharded cluster."""
-
-
-def url(text: str) -> str:
-    """Check the URL of an archive."""
-    try:
-        return archive_url.normalized(text)
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def add_recipients(parser: argparse.ArgumentParser) -> None:
