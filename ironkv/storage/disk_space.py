@@ -255,6 +255,7 @@ class DiskSpace:
         self._map_size = map_size
         self._uncounted = 0
         """Bytes of snapshots that the file system may not have subtracted from its free space yet."""
+        self.is_btrfs = filesystem(path) == "btrfs"
 
     @property
     def reserve(self) -> int:
@@ -281,6 +282,9 @@ class DiskSpace:
 
         The last write of a snapshot (`is_last`) may use the reserve, because a complete snapshot lets the
         node trim the journal. That write must only leave 1 MiB (`FULL_BYTES`) free for the trimming.
+
+        On Btrfs, even a write to reusable pages takes free space. Any write there must leave half of the
+        reserve, which the node needs to win that space back (`replication.disk.file_rewrite`).
         """
         self._uncounted += size
         # The other half is for the journal's writes, which may be uncounted too.
@@ -288,10 +292,11 @@ class DiskSpace:
             update_free_bytes(self._path)
             self._uncounted = size
         left = self.free - size
-        if (size <= reusable or is_last) and left >= FULL_BYTES:
+        reserve = self.reserve
+        least = max(FULL_BYTES, reserve // 2 if self.is_btrfs else 0)
+        if (size <= reusable or is_last) and left >= least:
             return True
         # Stop a little early: the file may yet grow for a write that does not find adjacent free pages.
-        reserve = self.reserve
         return left >= reserve + for_journal + min(3 * size, reserve // 4)
 
     def for_entry(self, size: int, usage: DiskUsage, *, refusing: bool) -> str | None:

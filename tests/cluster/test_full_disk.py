@@ -6,6 +6,7 @@ The tests mount a real file system of some MB.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import random
 import shutil
@@ -134,9 +135,49 @@ def test_snapshot_without_room_stops_new_data_and_leaves_the_reserve(disk: Path,
             with pytest.raises(ErrorReply, match="not enough free disk space"):
                 client.call("SAVE")
         wait_for(lambda: not takes_writes(node), "it refuses new data")
-        assert shutil.disk_usage(disk).free >= RESERVE_MB << 20
+        # The files never shrink, but Btrfs borrows a part of the reserve while pages are overwritten.
+        wait_for(lambda: shutil.disk_usage(disk).free >= RESERVE_MB << 20, "the reserve is free")
         client.call("DEL", *copies[100:])
     wait_for(lambda: takes_writes(node), "there is room again after the deletes", 30)
+
+
+@pytest.mark.nightly
+def test_deletes_free_space_after_scattered_overwrites(node: Node) -> None:
+    """Btrfs keeps each extent that is overwritten only in part, so the file occupies more than its size."""
+    chance = random.Random(1)
+    values = [chance.randbytes(size) for size in (500, 3_000, 9_000, 30_000, 100_000, 300_000)]
+    originals: dict[str, int] = {}
+    numbers = itertools.count()
+    with node.connect(30) as client:
+
+        def copy(count: int) -> None:
+            copies = {f"copy{next(numbers)}": chance.randrange(len(values)) for _ in range(count)}
+            replies = client.pipeline([("COPY", original, key) for key, original in copies.items()])
+            originals.update(pair for pair, reply in zip(copies.items(), replies, strict=True) if reply == 1)
+
+        def save_and_delete(count: int) -> None:
+            with contextlib.suppress(ErrorReply):
+                client.call("SAVE")
+            keys = chance.sample(sorted(originals), max(1, count))
+            client.call("DEL", *keys)
+            for key in keys:
+                del originals[key]
+
+        client.pipeline([("SET", number, value) for number, value in enumerate(values)])
+        for _ in range(3):
+            for _ in range(2):  # these snapshots fit, and scatter the free pages
+                copy(80)
+                save_and_delete(len(originals) // 2)
+            copy(900)
+            for _ in range(4):
+                save_and_delete(len(originals) // 25)
+            save_and_delete(len(originals) - 100)
+            wait_for(lambda: takes_writes(node), "there is room again after the deletes", 60)
+    node.kill()
+    node.start()
+    wait_for(lambda: takes_writes(node), "the node is back", 60)
+    with node.connect(30) as client:
+        assert all(client.call("GET", key) == values[original] for key, original in originals.items())
 
 
 def test_write_too_large_for_the_disk_is_refused_and_blocks_no_client(disk: Path, node: Node) -> None:
