@@ -242,6 +242,23 @@ def test_a_needless_fetch_costs_only_one_answer(pair: Pair, monkeypatch: pytest.
     check(pair)
 
 
+def test_a_duplicate_does_not_shorten_the_wait_for_the_next_answer(pair: Pair) -> None:
+    """Behind a long queue, the answer to a repeated fetch arrives shortly after the next fetch was sent."""
+    pair.sending.offer(pair.needs_snapshot)
+    offer = pair.up.sent.popleft()
+    pair.at_follower(offer)
+    pair.at_leader(pair.down.sent.popleft())
+    pair.up.timers.popleft()()
+    answer = [*pair.up.sent]
+    pair.down.now += 6_000
+    for part in answer * 2:
+        pair.at_follower(part)
+    pair.down.sent.clear()
+    pair.down.now += 6_000
+    pair.at_follower(offer)
+    assert not pair.down.sent
+
+
 def test_a_fetch_is_answered_again_only_after_another_offer(pair: Pair) -> None:
     pair.sending.offer(pair.needs_snapshot)
     pair.at_follower(pair.up.sent.popleft())
