@@ -3,8 +3,8 @@
 For each program, the median of the last quarter may exceed the 90th percentile of the third quarter only by
 a tolerance. That percentile lies near the top of the cycle of snapshots, but ignores single peaks. A steady
 leak shows with six tenths of what it adds in a quarter. A leader has more connections than a follower, so
-only samples with the same role are compared. The exception is the memory of a node that is never killed: its
-caches outlast a change of role, and the top of their cycle may fall into a time in which the node leads.
+only samples with the same role are compared. The exception is a node's memory. Its caches, such as the
+thawed collections, take minutes to fill, and a node may have one role only while they are full.
 
 For a program that is killed now and then, the rule finds only growth that survives a restart. The others show
 leaks of the process itself, so `Trend.processes` says which kind a program is.
@@ -72,7 +72,7 @@ def trends(recording: Recording) -> list[Trend]:
         for program, found in sample["programs"].items():
             for measure in TOLERANCES.keys() & found.keys():
                 role = found["role"]
-                if measure.endswith("memory") and role != "proxy" and len(pids[program]) == 1:
+                if measure.endswith("memory") and role != "proxy":
                     role = "leader or follower"
                 values[measure, program, role][is_last_quarter].append(found[measure])
     return [
