@@ -1,22 +1,28 @@
-"""The long run: an upgrade under load, an ordinary month in one hour, and then phases that allow errors.
+"""The long run: upgrades and a rollback, an ordinary month in one hour, and then phases that allow errors.
 
 Three nodes of the previous version start in containers, with the settings of docs/guides/production.md and an
 archive. The applications use a proxy with default settings. The run then goes through these phases:
 
-    upgrade            The nodes are upgraded one at a time under load. The proxies follow.
+    versions           The nodes are upgraded one at a time under load, and the proxies follow. Then all go
+                       back to the previous version in the same way, and are upgraded again. Each version
+                       writes snapshots, and continues the archive.
     the month          The applications run while an operator kills, restarts, repairs and backs up nodes. Any
                        error that Redis would not give fails the run, as does a warning in a library's log.
+    a long outage      The majority is gone for three minutes. From here on, errors are allowed, but not for
+                       the clients without a timeout that wait through this outage.
+    slow disks         Each sync takes up to 2 s on all disks, and the leader is killed meanwhile.
     outages            A majority, all nodes or a proxy are killed or frozen. The leader gets a wrong MTU, and
-                       firewalls forget connections. From here on, errors are allowed, but the same workers
-                       must carry out a job after each fault.
+                       firewalls forget connections. In these three phases, the workers are busy or idle. They
+                       have the settings of docs/guides/celery.md, and must neither exit nor lose a job.
     full disks         The nodes move to containers of 512 MB with small disks, and the disks are filled.
     careless requests  Each case of `attacks`. Add each plausible mistake there that a review finds.
     the end            The applications must work without errors again. All keys are read, and a restore from
                        the archive must have the same digest as the nodes.
 
-In all phases, four further clients write keys of every type. Each key has only one writer, so the client
-knows the only correct reply to each request. No node or proxy may exit by itself, or log a traceback. The
-form with shards has no month. Its data keeps its size, so it also checks for leaks (`growth`).
+In all phases, four further clients write keys of every type, and a fifth one writes thousands of idle
+collections. Each key has only one writer, so the client knows the only correct reply to each request. No node
+or proxy may exit by itself, or log a traceback. The form with shards has no month and no applications. Its
+data keeps its size, so it also checks for leaks (`growth`).
 
 Each run leaves its events, the logs and a plot in build/long-run, and after a violation the data, too.
 
@@ -30,11 +36,12 @@ Each run leaves its events, the logs and a plot in build/long-run, and after a v
     crowds         thousands of subscribers and blocked readers, and clients that connect for each request
     library        a process with a real library; `programs` has the code of these processes
     values         keys of all types, whose values follow from the number of their writes
+    idle           collections that the nodes keep freezing and thawing, and their client
     clients        clients that check every reply for such keys, and the reader of the change feed
 
     operations     what the operator does during the month, and what goes wrong on the hosts
     doctor         the check of `ironkv doctor`
-    faults         outages and full disks, and the slot moves that they meet
+    faults         outages, slow and full disks, and the slot moves that they meet
     attacks        the table of careless requests
     attacker       the connections with which they are sent
     careless       the client that sends them, and cleans up after each

@@ -1,8 +1,8 @@
-"""An upgrade under load, and an ordinary month in one hour, in which any error of a client fails the run.
+"""Upgrades and a rollback, and an ordinary month in one hour, in which any error of a client fails the run.
 
-Outages, full disks and careless requests follow. They may cause errors, but must lose no write. The run needs
-Linux, iptables, the rights to mount file systems and to make control groups and network namespaces, and the
-history of the repository. SIGUSR1 stops it early, and the final checks still follow.
+Outages, slow and full disks, and careless requests follow. They may cause errors, but must lose no write. The
+run needs Linux, iptables, a C compiler, the rights to mount file systems and to make control groups and
+network namespaces, and the history of the repository. SIGUSR1 stops it early, and the final checks follow.
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ from tests.long_run.run import OrdinaryRun, ShardedRun
 from tests.programs import NODE
 
 NOT_RUN = 77
-FULL = {"minutes": 60.0, "backlog": 100_000, "outage_minutes": 8.0}
-DAILY = {"minutes": 10.0, "backlog": 12_000, "outage_minutes": 1.0}
+FULL = {"minutes": 60.0, "backlog": 100_000, "outage_minutes": 8.0, "long_outage": 180.0}
+DAILY = {"minutes": 10.0, "backlog": 12_000, "outage_minutes": 1.0, "long_outage": 30.0}
 """Defaults of the shorter run for daily use."""
 DAILY_CARELESS = 2
 """Number of careless requests that the daily run draws by its seed. All of them would take ten minutes."""
@@ -55,10 +55,11 @@ def _parser() -> argparse.ArgumentParser:
     form.add_argument("--shards", action="store_true", help="with two shards and moves, without the month")
     parser.add_argument("--redis", action="store_true", help="the control: only the clients, against Redis")
     parser.add_argument("--no-upgrade", action="store_true", help="stay on the previous version")
-    parser.add_argument("--daily", action="store_true", help="all phases, shortened to about 15 minutes")
+    parser.add_argument("--daily", action="store_true", help="all phases, shortened to about 20 minutes")
     parser.add_argument("--minutes", type=float, help="of the ordinary month, at least (60)")
     parser.add_argument("--backlog", type=int, help="jobs of each queue (100000)")
     parser.add_argument("--outage-minutes", type=float, help="of faults (8; with --shards, 60)")
+    parser.add_argument("--long-outage", type=float, metavar="SECONDS", help="without a majority (180)")
     parser.add_argument("--crowd", type=int, default=CROWD, help="subscribers and blocked readers (3500)")
     parser.add_argument(
         "--careless",

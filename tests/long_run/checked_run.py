@@ -266,7 +266,7 @@ class CheckedRun(ABC):
                 return None
             must(len({state.digest for state in states}) == 1, f"the nodes of {name} differ: {states}")
             live[name] = states[0]
-            wait_for(partial(_is_uploaded, shard, states[0].index), f"{name} is archived", LIMIT_S, 0.2)
+            wait_until_archived(shard, states[0].index)
         shutil.rmtree(into, ignore_errors=True)
         into.mkdir()
         if self._options.shards:
@@ -288,5 +288,10 @@ class CheckedRun(ABC):
                 self._recorder.violation(f"{path.name} has {len(lines)} lines such as: {lines[0].strip()}")
 
 
-def _is_uploaded(shard: NodeSet, index: int) -> bool:
-    return int(mark_of(shard.wait_for_leader(LIMIT_S)).get("uploaded_index", 0)) >= index
+def wait_until_archived(shard: NodeSet, index: int) -> None:
+    """Wait until the archive has the shard's log up to this entry. Raises NeverHappened."""
+
+    def is_uploaded() -> bool:
+        return int(mark_of(shard.wait_for_leader(LIMIT_S)).get("uploaded_index", 0)) >= index
+
+    wait_for(is_uploaded, f"the archive has entry {index} of {shard.nodes[0].id}", LIMIT_S, 0.2)

@@ -103,7 +103,7 @@ class Connections:
     def ask(self, *commands: Command) -> Any:
         """Send a command or a transaction, and return the last reply. Raises NotDone, InDoubt, Violation."""
         for _ in range(3):
-            replies = self._send(commands)
+            replies = self.pipeline(commands)
             errors = [reply for reply in replies if isinstance(reply, ErrorReply)]
             if not errors:
                 return replies[-1]
@@ -121,7 +121,8 @@ class Connections:
                 return True
         return False
 
-    def _send(self, commands: Sequence[Command]) -> list[Any]:
+    def pipeline(self, commands: Sequence[Command]) -> list[Any]:
+        """Send commands, and return their replies, including errors. Raises NotDone, InDoubt, Violation."""
         endpoint = self.endpoint
         if self._chance.randrange(REQUESTS_PER_CONNECTION) == 0:
             self._disconnect(endpoint)
@@ -232,8 +233,19 @@ class CheckingClient:
             commands = [["MULTI"], *commands, ["EXEC"]]
         if key.is_in_feed:  # the record may reach its reader before the reply reaches this client
             key.unrecorded.append(goal)
+        with self._writing(key, goal):
+            self._require_reply(goal, self.connections.ask(*commands), expected)
+        self.counts["writes"] += 1
+
+    @staticmethod
+    def _require_reply(goal: int, reply: Any, expected: Any) -> None:
+        must(reply == expected, f"step {goal} has replied {reply!r:.300}, not {expected!r:.300}")
+
+    @contextlib.contextmanager
+    def _writing(self, key: ModelKey, goal: int) -> Iterator[None]:
+        """Note in the key whether the block has taken it to the step `goal`, or may have."""
         try:
-            reply = self.connections.ask(*commands)
+            yield
         except NotDone:
             self.counts["refused"] += 1
             with contextlib.suppress(ValueError):
@@ -243,10 +255,7 @@ class CheckingClient:
             self.counts["in_doubt"] += 1
             key.step_in_doubt = goal
             raise
-        if reply != expected:
-            raise Violation(f"step {goal} has replied {reply!r:.300}, not {expected!r:.300}")
         key.step = goal
-        self.counts["writes"] += 1
 
     def _read(self, key: ModelKey) -> None:
         found = key.kind.decode(self.connections.ask(key.kind.read(key)))

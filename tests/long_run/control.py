@@ -10,17 +10,21 @@ import time
 from collections.abc import Iterator
 from functools import partial
 from random import Random
+from typing import Final
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.local.proxy import accepts_connections
 from ironkv.testing import free_ports, wait_for
-from tests.long_run import values
+from tests.long_run import idle, values
 from tests.long_run.clients import CheckingClient, Connections, Endpoint, working
 from tests.long_run.clocks import Clocks
 from tests.long_run.programs import TIMEOUT_S
 from tests.long_run.recording import COMPLETE, NOTE, STAGE, Recorder
 from tests.long_run.workload import Workload, memory_mb_for
 from tests.programs import REDIS
+
+IDLE_MB: Final = 22
+"""Redis freezes nothing, so two idle collections of each kind and size are enough."""
 
 
 @contextlib.contextmanager
@@ -53,16 +57,21 @@ def run_control(recorder: Recorder, options: argparse.Namespace, cut_short: thre
         connections = Connections(Access(), lambda: [Endpoint("Redis", port, TIMEOUT_S)], chance)
         client = CheckingClient("client", connections, recorder, chance)
         client.adopt(values.keys_of(client.name, values.CORE_KINDS, "app:", options.keys))
+        idle_connections = Connections(Access(), lambda: [Endpoint("Redis", port, TIMEOUT_S)], chance)
+        idle_client = idle.IdleClient(idle.OWNER, idle_connections, recorder, chance)
+        idle_client.adopt(idle.collections_for(IDLE_MB))
+        clients = (client, idle_client)
         end = time.monotonic() + 60 * options.minutes
         with (
-            working({client.name: partial(client.run, 1 / options.rate)}, recorder),
+            working({each.name: partial(each.run, 1 / options.rate) for each in clients}, recorder),
             workload.full(60 * options.minutes),
         ):
             while (time.monotonic() < end or workload.needs_more_time) and not cut_short.is_set():
                 time.sleep(1)
-        for phase in (workload.with_waiting_workers, workload.without_queues, workload.light):
+        for phase in (workload.with_busy_workers, workload.without_queues, workload.light):
             with phase():
                 time.sleep(1)
-        client.check_at_rest()
+        for each in clients:
+            each.check_at_rest()
     recorder.event(NOTE, f"requests: {dict(client.counts) | workload.counts()}")
     recorder.event(STAGE, COMPLETE)

@@ -10,7 +10,7 @@ import signal
 import subprocess
 import sys
 import tomllib
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -29,6 +29,7 @@ from ironkv.admin.local.proxy import accepts_connections, proxy_command_line
 from ironkv.modules.shards import client as shards
 from ironkv.testing import Node, NodeSet, free_ports, wait_for
 from ironkv.testing.workspace import Workspace
+from tests.chaos.hosts import build_weather, write_weather
 from tests.chaos.name_servers import NameServers
 from tests.chaos.network import Network
 from tests.guides import production
@@ -136,6 +137,10 @@ class Deployment:
         stack.callback(self._workspace.delete)
         self._disks = stack.enter_context(contextlib.ExitStack())
         stack.callback(self.kill_all)
+        self._weather = self.directory / "weather"
+        """File that tells the library of `tests.chaos` how slow the nodes' disks are."""
+        build_weather(self.directory)
+        write_weather(self._weather)
         self._authority = trustme.CA()
         self._certificates = MountedSecret(self.directory / "tls")
         self.renew_certificate()
@@ -225,6 +230,15 @@ class Deployment:
         hosts = [*map(host_name, NODE_IDS), *self.network.addresses]
         return self._certificates.renew(self._authority, more_hosts=hosts)
 
+    @contextlib.contextmanager
+    def slow_disks(self, sync_ms: int) -> Iterator[None]:
+        """Make each sync of each node take `sync_ms` longer during the block."""
+        write_weather(self._weather, sync_ms=sync_ms)
+        try:
+            yield
+        finally:
+            write_weather(self._weather)
+
     def log_link(self, node_id: str) -> Path:
         """Return the `log.file` of a node. It is a symbolic link to the node's log in the recording."""
         return self.directory / f"log-of-{node_id}"
@@ -280,6 +294,7 @@ class Deployment:
         ids = [f"node{len(self.nodes) + number}" for number in (1, 2, 3)]
         self._members[name] = [(node_id, *free_ports(2)) for node_id in ids]
         http_ports = dict(zip(ids, free_ports(len(ids)), strict=True))
+        weather = ("env", f"LD_PRELOAD={self.directory / 'weather.so'}", f"CHAOS_WEATHER={self._weather}")
         nodes = []
         for node_id in ids:
             text = self._node_file(name, node_id, http_ports)
@@ -287,7 +302,7 @@ class Deployment:
             node = Node(
                 workspace.configure(node_id, text),
                 workspace.directory,
-                command=(*prefix, *self._limited_command(node_id)),
+                command=(*prefix, *weather, *self._limited_command(node_id)),
                 environment=self._installed,
                 process_group=workspace.process_group,
             )
@@ -369,18 +384,22 @@ class Deployment:
         present = self._workspace.environment  # its path still supplies `tests`
         self._installed = {**present, "PYTHONPATH": f"{code}{os.pathsep}{present['PYTHONPATH']}"}
 
-    def install_present_version(self) -> None:
-        self._installed = self._workspace.environment
+    def install_present_version(self, **variables: str) -> None:
+        """Use this tree for tools and for new programs, with these further environment variables."""
+        self._installed = {**self._workspace.environment, **variables}
 
-    def upgrade(self, program: BackgroundProgram) -> None:
+    def count_archived_snapshots(self) -> int:
+        return len([*(self.directory / "archive").glob("**/snapshots/*")])
+
+    def reinstall(self, program: BackgroundProgram) -> None:
         """Restart a program with the installed version, and the same settings."""
         self.stop(program, signal.SIGTERM)
         program.environment = self._installed
         self.start(program)
 
-    def upgrade_proxies(self) -> None:
+    def reinstall_proxies(self) -> None:
         for proxy in self.proxies:
-            self.upgrade(proxy)
+            self.reinstall(proxy)
             proxy.wait_until_listening()
 
     # -- starting and stopping
@@ -472,7 +491,7 @@ class Deployment:
         fields = self._info_of(program)
         disk -= sum(int(fields.get(f"ironkv_{part}_bytes_free", 0)) for part in ("journal", "snapshot"))
         role = "leader" if program in self._leaders else "follower"
-        allocated = fields.get("allocator_allocated", fields.get("used_memory", 0))  # its name up to 0.7.0
+        allocated = fields.get("allocator_allocated", 0)
         return {**found, "role": role, "disk": disk, "allocated_memory": int(allocated)}
 
     def _info_of(self, node: Node) -> dict[str, str]:

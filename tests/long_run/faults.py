@@ -1,6 +1,6 @@
 """Faults in which clients may get errors, and the slot moves that they meet.
 
-The faults are kills, freezes, outages of all nodes, a wrong MTU, a forgetful firewall, and full disks.
+The faults are kills, freezes, outages, a wrong MTU, a forgetful firewall, and slow or full disks.
 
 A kill also ends any leak of its process. So the first node of each shard is killed only in the first quarter
 of the run, and the first proxy never. That node is still frozen, and leads in its turn.
@@ -12,11 +12,12 @@ import contextlib
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import cycle
 from random import Random
 from typing import Final
 
-from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.admin.local.nodes import LEADER
 from ironkv.state.slot_ranges import format_slots, slots_in
@@ -32,6 +33,11 @@ KILL: Final = "kill"
 FREEZE: Final = "freeze"
 FULL_DISK: Final = "full disk"
 OUTAGE: Final = "outage"
+SLOW_DISKS: Final = "slow disks"
+SYNC_MS: Final = (700, 2_000)
+"""Range of the time that a slow disk takes for a sync. From 0.7 s on, version 0.8.0 elects no leader."""
+WAITING_CLIENTS: Final = 8
+"""Clients without a timeout that send a write in each half of the long outage."""
 WRONG_MTU: Final = "wrong MTU"
 FIREWALL: Final = "forgetful firewall"
 FIREWALL_IDLE_S: Final = 30
@@ -72,6 +78,24 @@ class Faults:
             after_each()
             time.sleep(self._chance.uniform(0.5, 1.5) * calm_s)
 
+    def cause_long_outage(self, duration_s: float) -> None:
+        """Take the majority of one shard away for this time. Requests without a timeout must succeed."""
+        name = self._chance.choice([*self._deployment.shards])
+        self._inflict(partial(self._stop_for_long, duration_s), name)
+
+    def slow_down_disks(self) -> None:
+        """Make all disks slow. Each shard must serve writes, replace its leader, and take that node back."""
+        for name in self._deployment.shards:
+            self._inflict(self._kill_leader_on_slow_disks, name)
+
+    def move_slots(self) -> None:
+        """Move some slots to another shard, and wait until they have arrived. Raises NeverHappened."""
+        self._start_move()
+        self._wait_for_move()
+
+    def _wait_for_move(self) -> None:
+        wait_for(lambda: self._deployment.sharding_status().is_settled, "the move ends", LIMIT_S, 0.5)
+
     def fill_disks(self) -> None:
         """Fill the disk of each shard's leader for some seconds, and then all its disks."""
         for name in self._deployment.shards:
@@ -83,7 +107,7 @@ class Faults:
         fault(deployment.shards[name], deployment.settle(name))
         deployment.settle(name)
         if len(deployment.shards) > 1:
-            wait_for(lambda: deployment.sharding_status().is_settled, "the move ends", LIMIT_S, 0.5)
+            self._wait_for_move()
 
     def _dealt(self) -> Iterator[Fault]:
         """Yield all faults in a random order, again and again. So each quarter has the same mix."""
@@ -202,6 +226,35 @@ class Faults:
             self._deployment.start(node)
         spared.resume()
 
+    def _stop_for_long(self, duration_s: float, shard: NodeSet, leader: Node) -> None:
+        """Kill two nodes, and after half of the time the third one, which may be holding requests."""
+        deployment = self._deployment
+        *majority, last = self._chance.sample(shard.nodes, len(shard.nodes))
+        text = f"{OUTAGE} of {duration_s:g} s, in whose first half {last.id} runs"
+        with contextlib.ExitStack() as stack:
+            clients = [
+                stack.enter_context(self._connect_without_timeout()) for _ in range(WAITING_CLIENTS * 2)
+            ]
+            keys = {client: f"waiting:{self._chance.getrandbits(64)}" for client in clients}
+            self._recorder.event(FAULT, text, family=OUTAGE, hits_leader=leader in majority)
+            for victims, senders in ((majority, clients[::2]), ([last], clients[1::2])):
+                for node in victims:
+                    deployment.stop(node)
+                for client in senders:
+                    client.send(["INCR", keys[client]])
+                time.sleep(duration_s / 2)
+            for node in shard.nodes:
+                deployment.start(node)
+            for client, key in keys.items():
+                replies = [client.read(), *client.pipeline([["GETDEL", key]])]
+                if replies != [1, b"1"]:
+                    self._recorder.violation(f"an INCR that has waited, and a GETDEL, have got {replies}")
+
+    def _connect_without_timeout(self) -> Client:
+        """Connect to the first proxy, which no fault hits. Only a stuck cluster reaches the timeout."""
+        endpoint = self._deployment.proxy_endpoints[0]._replace(timeout_s=LIMIT_S)
+        return endpoint.connect(self._deployment.operator)
+
     # -- networks
 
     def _drop_large_packets_of_leader(self, shard: NodeSet, leader: Node) -> None:
@@ -231,6 +284,18 @@ class Faults:
 
     # -- disks
 
+    def _kill_leader_on_slow_disks(self, shard: NodeSet, leader: Node) -> None:
+        deployment = self._deployment
+        sync_ms = self._chance.randint(*SYNC_MS)
+        self._recorder.event(FAULT, f"each sync takes {sync_ms} ms on all disks", family=SLOW_DISKS)
+        with deployment.slow_disks(sync_ms):
+            self._wait_for_writes()
+            leader = shard.wait_for_leader(LIMIT_S)
+            with self._killed([leader], leader):
+                shard.wait_for_leader(LIMIT_S)
+                self._wait_for_writes()
+            wait_for(partial(_knows_leader, leader, shard), f"{leader.id} has started again", LIMIT_S, 0.5)
+
     def _fill(self, victims: Sequence[Node], leader: Node) -> None:
         self._begin(FULL_DISK, victims, leader)
         fillers = [fill_completely(self._deployment.disk_of(node)) for node in victims]
@@ -243,3 +308,8 @@ class Faults:
 
     def _fill_all_disks(self, shard: NodeSet, leader: Node) -> None:
         self._fill(shard.nodes, leader)
+
+
+def _knows_leader(node: Node, shard: NodeSet) -> bool:
+    facts = node.facts()
+    return facts is not None and any(facts.all.get("raft_leader") == each.id for each in shard.nodes)

@@ -32,7 +32,7 @@ class LibraryProcess:
         url: str,
         recorder: Recorder,
         on_done: Callable[[str], None] = lambda payload: None,
-        on_error: Callable[[], None] = lambda: None,
+        on_error: Callable[[str], None] = lambda text: None,
         options: Sequence[str] = (),
     ) -> None:
         path = Path(programs.__file__).with_name(file)
@@ -72,7 +72,7 @@ class LibraryProcess:
                     continue
                 self.has_met_long_script |= bool(LONG_SCRIPT.search(message["error"]))
                 self._recorder.error(self.name, message["error"])
-                self._on_error()
+                self._on_error(message["error"])
             else:
                 self._answers.put(message)
         self._answers.put({"failure": "the process has ended"})

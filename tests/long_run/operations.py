@@ -31,6 +31,8 @@ REPAIR: Final = "repair"
 CLOCK: Final = "clock"
 SLOW: Final = "slow"
 HOST: Final = "host"
+SYNC_MS: Final = 400
+"""Time that a slow disk takes for a sync. That is longer than the default election timeout."""
 MARKERS_DB: Final = 3
 """Database of the keys that the operator writes in order to look for them in files."""
 
@@ -57,7 +59,7 @@ class Operations:
         deck = [
             self._kill_leader, self._terminate_leader, self._transfer, self._restart_all, self._back_up,
             self._dump_and_compact, self._replace_member, self._flip_bit,
-            self._correct_late_clocks, self._correct_one_clock, self._slow_down,
+            self._correct_late_clocks, self._correct_one_clock, self._slow_down, self._slow_down_disks,
             self._renew_certificate, self._break_log_file, self._slow_down_name_server,
         ]  # fmt: skip
         return self._chance.sample(deck, len(deck))
@@ -118,6 +120,13 @@ class Operations:
         with contextlib.ExitStack() as stack:
             for container in self._deployment.containers.values():
                 stack.enter_context(container.throttled(0.25))
+            time.sleep(5 + self._calm_s)
+            self._transfer(self._deployment.first.wait_for_leader(LIMIT_S))
+            time.sleep(5 + self._calm_s)
+
+    def _slow_down_disks(self, leader: Node) -> None:
+        self._begin(SLOW, f"each sync takes {SYNC_MS} ms on all disks")
+        with self._deployment.slow_disks(SYNC_MS):
             time.sleep(5 + self._calm_s)
             self._transfer(self._deployment.first.wait_for_leader(LIMIT_S))
             time.sleep(5 + self._calm_s)

@@ -6,6 +6,7 @@ import contextlib
 import math
 import threading
 import time
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Any, Final, NamedTuple
@@ -13,16 +14,20 @@ from typing import Any, Final, NamedTuple
 from ironkv.testing import wait_for
 from tests.long_run.clients import LIMIT_S, InDoubt
 from tests.long_run.library import LibraryProcess
-from tests.long_run.recording import NOTE, Recorder
+from tests.long_run.recording import LONG_SCRIPT, NOTE, Recorder
 
 BATCH: Final = 100
 REST_S: Final = 0.5
 """Seconds between two jobs, beside those of a backlog."""
+WAITING_MAX: Final = 4
+"""Waiting jobs at which the producer pauses, unless it builds a backlog."""
 LOST_AFTER_S: Final = 90.0
 """Seconds without progress after which waiting jobs count as lost. BullMQ finds a stalled job within 60.
 
 They count from the end of a long script, during which no worker can make progress.
 """
+LOST: Final = "lost"
+REPEATED: Final = "repeated"
 KEPT_JOBS: Final = 100
 """Completed jobs that BullMQ keeps when it removes the others."""
 
@@ -34,18 +39,29 @@ class QueueLibrary(NamedTuple):
     in_hand: int
     """Most jobs that one error of a worker can affect."""
     drops_jobs: bool = False
-    """Whether a worker that gets an error such as BUSY can drop the job in its hand, on Redis as well."""
+    """Whether the job of a worker that exits after BUSY may return only after minutes, on Redis as well."""
+    repeats_after: tuple[str, ...] = ()
+    """Words in the errors of an outage after which the library runs the job in hand again, by design."""
     keeps_completed: bool = False
     is_slow: bool = False
     """Whether the workers may need more than the run for a backlog, because a job takes many round trips."""
 
 
+EXPIRED_LOCK: Final = ("Missing lock for job", "could not renew lock for job")
+"""What BullMQ says after an outage of more than 30 s."""
+LOST_SUBSCRIPTION: Final = ("Connection to broker lost",)
+"""What Celery says when the proxy has lost all nodes, and so has disconnected its subscribers."""
 LIBRARIES: Final = (
-    QueueLibrary("BullMQ", "bullmq_jobs.cjs", workers=1, in_hand=1, keeps_completed=True),
+    QueueLibrary(
+        "BullMQ", "bullmq_jobs.cjs", workers=1, in_hand=1, repeats_after=EXPIRED_LOCK, keeps_completed=True
+    ),
     QueueLibrary("RQ", "rq_jobs.py", workers=8, in_hand=1, drops_jobs=True, is_slow=True),
-    QueueLibrary("Celery", "celery_jobs.py", workers=4, in_hand=4, drops_jobs=True, is_slow=True),
+    QueueLibrary(
+        "Celery", "celery_jobs.py", workers=4, in_hand=2, repeats_after=LOST_SUBSCRIPTION, drops_jobs=True,
+        is_slow=True,
+    ),
     QueueLibrary("the stream", "stream_jobs.py", workers=1, in_hand=100),
-)
+)  # fmt: skip
 
 
 def payload_of(number: int) -> str:
@@ -67,8 +83,8 @@ class JobLedger:
         self._recorder = recorder
         self._lock = threading.Lock()
         self._is_done: list[bool] = []
-        self._excused = 0
-        """Jobs that were in the hand of a worker when it got an error."""
+        self._excused = Counter[str]()
+        """Jobs that may still be `LOST` or `REPEATED`, because a worker had them when it got an error."""
         self.waiting: set[int] = set()
         """Numbers of the accepted jobs that no worker has reported yet."""
         self.done = 0
@@ -89,27 +105,33 @@ class JobLedger:
             if number >= len(self._is_done) or payload != payload_of(number):
                 self._recorder.violation(f"{name} has run a job that nobody has sent: {payload:.100}")
             elif self._is_done[number]:
-                self._report(f"{name} has run job {number} twice", 1, may_be_excused=True)
+                self._report(f"{name} has run job {number} twice", REPEATED, 1)
             else:
                 self._is_done[number] = True
                 self.waiting.discard(number)
                 self.done += 1
 
-    def note_error_of_worker(self) -> None:
+    def note_error_of_worker(self, text: str) -> None:
+        """Excuse the jobs in the hand of a worker, if this error would cost them on Redis, too."""
+        library = self._library
+        is_busy = bool(LONG_SCRIPT.search(text))
         with self._lock:
-            self._excused += self._library.in_hand
+            if is_busy and library.drops_jobs:
+                self._excused[LOST] += library.in_hand
+            if is_busy or any(words in text for words in library.repeats_after):
+                self._excused[REPEATED] += library.in_hand
 
     def close_backlog(self) -> None:
         """Report the jobs that still wait as lost."""
         with self._lock:
             if lost := sorted(self.waiting):
                 text = f"{self._library.name} has lost {len(lost)} jobs, such as {lost[:10]}"
-                self._report(text, len(lost), may_be_excused=self._library.drops_jobs)
+                self._report(text, LOST, len(lost))
             self.waiting.clear()
 
-    def _report(self, text: str, jobs: int, *, may_be_excused: bool) -> None:
-        if may_be_excused and jobs <= self._excused:
-            self._excused -= jobs
+    def _report(self, text: str, fate: str, jobs: int) -> None:
+        if jobs <= self._excused[fate]:
+            self._excused[fate] -= jobs
             self._recorder.event(NOTE, f"{text}, after an error of its worker")
         else:
             self._recorder.violation(text)
@@ -123,6 +145,8 @@ class JobQueue:
         self.ledger = JobLedger(library, recorder)
         self.has_drained = False
         """Whether a backlog of the full size has come and gone."""
+        self.is_fed = True
+        """Whether the producer sends single jobs. Any thread may change this."""
         self._library = library
         self._url = url
         self._recorder = recorder
@@ -130,9 +154,9 @@ class JobQueue:
         self._workers: list[LibraryProcess] = []
         self._worker_options: Sequence[str] = ()
 
-    def run_steadily(self, over: threading.Event) -> None:
+    def run_steadily(self, worker_options: Sequence[str], over: threading.Event) -> None:
         """Send single jobs to running workers until `over` is set, and wait until they are done."""
-        with self._producer() as producer, self.running_workers(1):
+        with self._producer() as producer, self._running_workers(1, *worker_options):
             self._trickle(producer, over)
 
     def run_with_backlog(self, maintenance: threading.Lock, duration_s: float, over: threading.Event) -> None:
@@ -144,7 +168,7 @@ class JobQueue:
         hurry_at = time.monotonic() + 0.9 * duration_s if library.is_slow else math.inf
         with self._producer() as producer:
             self._grow(producer, self._backlog, over)
-            with self.running_workers(min(library.workers, 3 + self._backlog // 1_000)):
+            with self._running_workers(min(library.workers, 3 + self._backlog // 1_000)):
                 self._drain(hurry_at)
             if left := len(self.ledger.waiting):
                 with maintenance:
@@ -152,18 +176,15 @@ class JobQueue:
                     producer.call("finish_in_bulk", limit_s=LIMIT_S + left / 100)
                 self.ledger.close_backlog()
             self._recorder.event(NOTE, f"the backlog of {self.name} has drained")
-            with self.running_workers(1):
+            with self._running_workers(1):
                 if library.keeps_completed:
                     with maintenance:
                         self._trim(producer)
                 self.has_drained = True
                 self._trickle(producer, over)
 
-    def run_one_job(self) -> None:
-        """Send one job to the running workers, and wait until it is done."""
-        with self._producer() as producer:
-            self._submit(producer, 1)
-        self._drain()
+    def has_done(self, count: int) -> bool:
+        return self.ledger.done >= count
 
     def leave_jobs(self) -> None:
         """Send some jobs, which wait until the queue runs again."""
@@ -191,7 +212,7 @@ class JobQueue:
 
     def _trickle(self, producer: LibraryProcess, over: threading.Event) -> None:
         while not over.wait(REST_S):
-            if len(self.ledger.waiting) < 10:
+            if self.is_fed and len(self.ledger.waiting) < WAITING_MAX:
                 self._submit(producer, 1)
             self._restart_ended_workers()
         self._drain()
@@ -235,7 +256,7 @@ class JobQueue:
         )
 
     @contextlib.contextmanager
-    def running_workers(self, count: int, *options: str) -> Iterator[None]:
+    def _running_workers(self, count: int, *options: str) -> Iterator[None]:
         self._worker_options = options
         self._workers = [self._start_worker() for _ in range(count)]
         try:

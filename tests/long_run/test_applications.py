@@ -19,7 +19,9 @@ from tests.long_run.queues import LIBRARIES, LOST_AFTER_S, JobLedger, JobQueue
 from tests.long_run.recording import Recorder
 from tests.sim.checks import Violation
 
-BULLMQ, RQ, *_ = LIBRARIES
+BULLMQ, RQ, CELERY, *_ = LIBRARIES
+BUSY = "ResponseError: BUSY Redis is busy running a script. You can only call SCRIPT KILL"
+EXPIRED_LOCK = "Error: Missing lock for job 7. moveToFinished"
 
 
 @pytest.fixture
@@ -30,7 +32,7 @@ def recorder(tmp_path: Path) -> Recorder:
 @pytest.mark.parametrize(
     ("error", "violations"),
     [
-        ("ResponseError: BUSY Redis is busy running a script. You can only call SCRIPT KILL", 0),
+        (BUSY, 0),
         ("BUSY a script is running", 1),
         ("CLUSTERDOWN no leader", 1),
         ("OOM command not allowed", 1),
@@ -63,29 +65,43 @@ def test_a_job_that_waits_for_a_long_script_is_not_lost(recorder: Recorder, is_b
 
 
 @pytest.mark.parametrize(
-    ("library", "errors", "runs", "violations"),
+    ("library", "error", "runs", "violations"),
     [
-        (RQ, 0, [2, 0, 1], 0),
-        (RQ, 0, [0, 1], 1),
-        (RQ, 0, [0, 1, 1, 2], 1),
-        (RQ, 1, [0, 1], 0),
-        (RQ, 1, [0], 1),
-        (BULLMQ, 1, [0, 1, 1, 2], 0),
-        (BULLMQ, 1, [0, 1], 1),
+        (RQ, "", [2, 0, 1], 0),
+        (RQ, "", [0, 1], 1),
+        (RQ, "", [0, 1, 1, 2], 1),
+        (RQ, BUSY, [0, 1], 0),
+        (RQ, BUSY, [0], 1),
+        (RQ, "CLUSTERDOWN no leader", [0, 1], 1),
+        (RQ, EXPIRED_LOCK, [0, 1, 1, 2], 1),
+        (CELERY, "consumer: Connection to broker lost.", [0, 1, 1, 2], 0),
+        (CELERY, "consumer: Connection to broker lost.", [0, 1], 1),
+        (BULLMQ, BUSY, [0, 1, 1, 2], 0),
+        (BULLMQ, EXPIRED_LOCK, [0, 1, 1, 2], 0),
+        (BULLMQ, EXPIRED_LOCK, [0, 1], 1),
+        (BULLMQ, "Connection is closed.", [0, 1, 1, 2], 1),
     ],
 )
-def test_each_job_runs_once_unless_an_error_hits_it(
-    recorder: Recorder, library: Any, errors: int, runs: list[int], violations: int
+def test_each_job_runs_once_unless_an_error_of_redis_hits_it(
+    recorder: Recorder, library: Any, error: str, runs: list[int], violations: int
 ) -> None:
     ledger = JobLedger(library, recorder)
     with ledger.submitting(3) as payloads:
         ledger.note_done(payloads[runs[0]])  # a worker can be faster than the reply to the producer
-    for _ in range(errors):
-        ledger.note_error_of_worker()
+    ledger.note_error_of_worker(error)
     for number in runs[1:]:
         ledger.note_done(payloads[number])
     ledger.close_backlog()
     assert recorder.violations == violations
+
+
+@pytest.mark.parametrize("has_met_long_script", [False, True])
+def test_a_worker_may_exit_only_after_busy(recorder: Recorder, has_met_long_script: bool) -> None:
+    queue = JobQueue(RQ, "", recorder, backlog=1)
+    worker = mock.Mock(has_ended=True, has_met_long_script=has_met_long_script)
+    with mock.patch("tests.long_run.queues.LibraryProcess", return_value=worker), queue._running_workers(1):
+        queue._restart_ended_workers()
+    assert recorder.violations == (0 if has_met_long_script else 1)
 
 
 def test_a_job_in_doubt_may_run_or_not_but_only_with_its_payload(recorder: Recorder) -> None:

@@ -9,9 +9,10 @@ from xml.etree import ElementTree
 
 import pytest
 
-from ironkv.admin.client.connection import ReplyReader
+from ironkv.admin.client.connection import ErrorReply, ReplyReader
+from ironkv.features.memory.thaw_budget import SPARE_SHARE
 from ironkv.modules.feeds.client import FeedInfo, FeedRecord
-from tests.long_run import growth, plot
+from tests.long_run import growth, idle, plot
 from tests.long_run.clients import CheckingClient, Endpoint, FeedChecker, InDoubt
 from tests.long_run.growth import MB
 from tests.long_run.recording import FAULT, FAULTS_BEGIN, FAULTS_END, STAGE, Recorder, Recording
@@ -24,6 +25,11 @@ EACH_KIND = pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.name)
 class WholeReply(ReplyReader):
     def _fill(self, missing: int = 1) -> None:
         raise EOFError
+
+
+def call(local: Local, command: Command) -> Any:
+    words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
+    return WholeReply(local.ask(words)).read()
 
 
 class FaultyStore:
@@ -49,8 +55,7 @@ class FaultyStore:
         pass
 
     def _call(self, command: Command) -> Any:
-        words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
-        return WholeReply(self._local.ask(words)).read()
+        return call(self._local, command)
 
     def run(self, commands: list[Command]) -> Any:
         if len(commands) == 1:
@@ -101,6 +106,72 @@ def test_a_write_in_doubt_may_arrive_late_but_only_once(tmp_path: Path, arrivals
     assert store.recorder.violations == (arrivals == 2)
 
 
+class IdleStore:
+    """Stands for the connections of the idle collections' client. The next pipeline meets `fault`."""
+
+    endpoint = Endpoint("local", 0, 0.0)
+
+    def __init__(self, tmp_path: Path, memory_mb: int) -> None:
+        self.local = Local()
+        self.fault = ""
+        self.recorder = Recorder(tmp_path)
+        self.client = idle.IdleClient(idle.OWNER, self, self.recorder, Random(1))
+        for key in idle.collections_for(memory_mb):
+            self.client.adopt([key])
+            self.client._create(key)
+
+    def take_turns(self, count: int) -> None:
+        for _ in range(count):
+            self.client.take_turn(self.client.keys[0])
+
+    def switch(self) -> None:
+        pass
+
+    close = switch
+
+    def ask(self, *commands: Command) -> Any:
+        if len(commands) == 1:
+            return call(self.local, commands[0])
+        return [call(self.local, command) for command in commands[1:-1]]
+
+    def pipeline(self, commands: list[Command]) -> list[Any]:
+        fault = self.fault
+        self.fault = ""
+        if fault == "refused":
+            return [ErrorReply("OOM command not allowed"), *map(self.ask, commands[1:])]
+        name = commands[0][1]
+        before = self.ask(["DUMP", name])
+        replies = [*map(self.ask, commands)]
+        if fault == "in doubt":
+            raise InDoubt
+        if fault == "lost":
+            self.ask(["RESTORE", name, 0, before, "REPLACE"])
+        return replies
+
+
+@pytest.mark.parametrize(("fault", "violations"), [("", 0), ("refused", 0), ("in doubt", 0), ("lost", 1)])
+def test_a_lost_write_to_an_idle_collection_is_reported(tmp_path: Path, fault: str, violations: int) -> None:
+    store = IdleStore(tmp_path, memory_mb=2)
+    store.fault = fault
+    store.take_turns(12)
+    store.client.check_at_rest()
+    assert store.recorder.violations == violations
+    assert all(key.step > 2 for key in store.client.keys if not key.is_spoiled)
+
+
+def test_smaller_machines_get_fewer_idle_collections(tmp_path: Path) -> None:
+    store = IdleStore(tmp_path, memory_mb=2)
+    store.client.shrink_to(1)
+    assert store.ask(["DBSIZE"]) == len(store.client.keys) == idle.COLLECTIONS_PER_MB
+
+
+def test_the_idle_collections_exceed_the_budget_for_thawed_values(tmp_path: Path) -> None:
+    memory_mb = len(idle.WIDTHS)  # one collection of each kind and width
+    store = IdleStore(tmp_path, memory_mb)
+    store.client.check_at_rest()
+    assert store.local.keyspace.thawed_bytes() > 1.25 * SPARE_SHARE * memory_mb * MB
+
+
 @pytest.mark.parametrize(
     ("values", "is_right"), [((2, 3, 4), True), ((2, 4), False), ((2, 3, 3), False), ((2, 3, 4, 4), False)]
 )
@@ -147,6 +218,17 @@ def test_a_cycle_of_memory_is_no_growth_if_the_node_leads_at_its_top() -> None:
         role = "leader" if leads else "follower"
         sample["programs"] = {"node1": {"pid": 1, "role": role, "memory": int((52 + 6 * filled) * MB)}}
     assert [trend.is_growth for trend in growth.trends(recording)] == [False]
+
+
+def test_a_cache_that_fills_after_a_restart_is_no_growth() -> None:
+    """In the third quarter, the node leads only while its cache is filling."""
+    recording = recording_of_an_hour(0)
+    for sample in recording.samples:
+        is_filling = 1800 <= sample["at"] < 2100
+        role = "leader" if is_filling or sample["at"] > 3000 else "follower"
+        node = {"pid": 1 + (sample["at"] > 2500), "role": role, "memory": (90 if is_filling else 120) * MB}
+        sample["programs"] = {"node1": node}
+    assert not any(trend.is_growth for trend in growth.trends(recording))
 
 
 def test_the_plot_has_a_line_for_each_measure() -> None:

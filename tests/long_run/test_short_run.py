@@ -37,4 +37,13 @@ def test_the_clients_find_no_fault_in_redis(tmp_path: Path) -> None:
 @pytest.mark.timeout(1_200)  # it has taken six minutes beside other tests
 def test_an_ordinary_month_causes_no_error(tmp_path: Path) -> None:
     MOUNT.require()
-    run(tmp_path, "--cache", "--outage-minutes", "0", "--careless", "bits_at_huge_offsets")
+    run(
+        tmp_path,
+        "--cache",
+        "--outage-minutes",
+        "0",
+        "--long-outage",
+        "20",
+        "--careless",
+        "bits_at_huge_offsets",
+    )

@@ -5,22 +5,25 @@ from __future__ import annotations
 import argparse
 import threading
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from random import Random
 from typing import Final
 
+from ironkv.testing import wait_for
 from tests.long_run.applications import PARTS, DriftingCache, Exporter
-from tests.long_run.clients import working
+from tests.long_run.clients import LIMIT_S, working
 from tests.long_run.clocks import Clocks
 from tests.long_run.crowds import BlockedReaders, ShortConnections, Subscribers
-from tests.long_run.programs import IDLE
+from tests.long_run.programs import SLOW_JOBS
 from tests.long_run.queues import LIBRARIES, JobQueue
 from tests.long_run.recording import Recorder
 
 MAIN_DB: Final = 1
 """Database of the queues and the web application. The keys with exact replies are in database 0."""
 CACHE_DB: Final = 2
+IDLE_SHARE: Final = 1 / 3
+"""Share of the queues that get no jobs during a fault."""
 
 
 def memory_mb_for(options: argparse.Namespace) -> int:
@@ -43,6 +46,7 @@ class Workload:
     ) -> None:
         """Prepare the applications. The URLs name no database. Without `cache_url`, there is no cache."""
         self._recorder = recorder
+        self._chance = chance
 
         def arguments(server_url: str) -> tuple[str, Recorder, Clocks, Random]:
             return f"{server_url}/{MAIN_DB}", recorder, clocks, Random(chance.random())
@@ -66,22 +70,40 @@ class Workload:
         """Held during each operation on the cluster, and while BullMQ removes a whole backlog."""
 
     @contextmanager
-    def with_waiting_workers(self) -> Iterator[None]:
-        """Run the web application, and workers that get jobs only from `run_one_job_each`.
-
-        The workers have no job during a fault, because Redis, too, would let them drop that job.
-        """
-        with ExitStack() as stack:
+    def with_busy_workers(self) -> Iterator[None]:
+        """Run the web application, and one worker for each queue, which is always in the middle of a job."""
+        with self._running_steadily(SLOW_JOBS):
+            yield
             for queue in self._queues:
-                stack.enter_context(queue.running_workers(1, IDLE))
-            self.run_one_job_each()
-            with working({part.name: part.run for part in self._parts}, self._recorder):
-                yield
+                queue.is_fed = True
 
-    def run_one_job_each(self) -> None:
-        """Require that the running workers of each queue carry out a new job."""
+    def require_jobs(self) -> None:
+        """Require that the workers of each queue carry out further jobs. Raises NeverHappened.
+
+        Afterwards, some queues get no jobs, so that the next fault finds their workers idle.
+        """
         for queue in self._queues:
-            queue.run_one_job()
+            queue.is_fed = True
+        self._wait_for_jobs()
+        for queue in self._queues:
+            queue.is_fed = self._chance.random() > IDLE_SHARE
+
+    def _wait_for_jobs(self) -> None:
+        # The first job may be one that the worker had already fetched.
+        goals = {queue: queue.ledger.done + 2 for queue in self._queues}
+        for queue, goal in goals.items():
+            wait_for(partial(queue.has_done, goal), f"{queue.name} carries out jobs", LIMIT_S, 0.1)
+
+    @contextmanager
+    def _running_steadily(self, *options: str) -> Iterator[None]:
+        """Run the web application and the queues. The block begins once all of them have done some work."""
+        turns = {part: part.turns for part in self._parts}
+        tasks = {part.name: part.run for part in self._parts}
+        tasks |= {queue.name: partial(queue.run_steadily, options) for queue in self._queues}
+        with working(tasks, self._recorder):
+            self._wait_for_jobs()
+            wait_for(lambda: all(part.turns > turns[part] for part in turns), "all parts work", LIMIT_S, 0.1)
+            yield
 
     def without_queues(self) -> AbstractContextManager[None]:
         """Run only the web application, while some jobs wait. After an error, a worker might drop its job."""
@@ -91,9 +113,7 @@ class Workload:
 
     def light(self) -> AbstractContextManager[None]:
         """Run the web application, and queues whose workers keep up."""
-        tasks = {part.name: part.run for part in self._parts}
-        tasks |= {queue.name: queue.run_steadily for queue in self._queues}
-        return working(tasks, self._recorder)
+        return self._running_steadily()
 
     def full(self, duration_s: float) -> AbstractContextManager[None]:
         """Run all applications. The backlogs of the queues should drain in this time."""
@@ -103,10 +123,6 @@ class Workload:
             for queue in self._queues
         }
         return working(tasks, self._recorder)
-
-    @property
-    def has_started(self) -> bool:
-        return all(part.turns for part in self._parts) and all(queue.ledger.done for queue in self._queues)
 
     @property
     def needs_more_time(self) -> bool:

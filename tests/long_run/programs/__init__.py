@@ -13,8 +13,12 @@ It ends when its input is closed, so it does not outlive the run.
 from typing import Final
 
 TIMEOUT_S: Final = 120
-"""Timeout of the libraries. It outlasts the run's outages and scripts, so that no library retries a write."""
+"""Timeout of the producers and the web application, which never retry. It outlasts the run's long scripts.
+
+The workers have the settings of docs/guides/celery.md, which the programs read from that page.
+"""
 RESULT_S: Final = 60
 """Seconds for which the queues keep the result of a job."""
-IDLE: Final = "--idle"
-"""A further argument for a worker that has no job during faults, and none when it is stopped."""
+SLOW_JOBS: Final = "--slow-jobs"
+"""A further argument for a worker that forks as usual, and needs `SLOW_JOB_S` seconds for each job."""
+SLOW_JOB_S: Final = 1

@@ -15,12 +15,14 @@ from tests.long_run.programs import RESULT_S, TIMEOUT_S, protocol
 CALLERS = 34
 """Threads that send tasks. Each task waits for its commit, so a few would need hours for a backlog."""
 
-app = Celery(broker=sys.argv[2], backend=sys.argv[2])
-app.conf.broker_transport_options = {"socket_timeout": TIMEOUT_S}
-app.conf.broker_pool_limit = CALLERS
-app.conf.redis_socket_timeout = TIMEOUT_S
+app = Celery()
+app.config_from_object(protocol.settings_of("Celery"))
 app.conf.result_expires = RESULT_S
-app.conf.task_publish_retry = False  # a retry would hide the error
+if sys.argv[1] == "producer":
+    app.conf.broker_transport_options |= {"socket_timeout": TIMEOUT_S}
+    app.conf.broker_pool_limit = CALLERS
+    app.conf.redis_socket_timeout = TIMEOUT_S
+    app.conf.task_publish_retry = False  # a retry would hide the error
 task = app.task(name="carry_out")(protocol.carry_out)
 callers = ThreadPoolExecutor(CALLERS)
 
@@ -55,7 +57,8 @@ def finish_in_bulk() -> None:
 def work() -> None:
     # A stopping worker warns if it has to put back a task that has just arrived. The ledger judges that task.
     logging.getLogger("kombu.transport.virtual.base").addFilter(lambda record: record.msg != W_NO_CONSUMERS)
-    app.worker_main(["worker", "--pool", "solo", "--without-mingle", "--without-gossip"])
+    pool = "prefork" if protocol.HAS_SLOW_JOBS else "solo"
+    app.worker_main(["worker", "--pool", pool, "--concurrency", "2", "--without-mingle", "--without-gossip"])
 
 
 protocol.main(work, submit, finish_in_bulk)

@@ -7,9 +7,15 @@ import logging
 import os
 import sys
 import threading
+import time
 import traceback
 from collections.abc import Callable
 from typing import Any
+
+from tests.applications.catalog import code_of
+from tests.long_run.programs import SLOW_JOB_S, SLOW_JOBS
+
+HAS_SLOW_JOBS = SLOW_JOBS in sys.argv
 
 _lock = threading.Lock()
 _output = os.fdopen(os.dup(1), "w")
@@ -26,8 +32,17 @@ class _ErrorHandler(logging.Handler):
         _say(error=self.format(record))
 
 
+def settings_of(library: str) -> dict[str, Any]:
+    """Run the library's first block of code in the guide with this program's URL, and return its names."""
+    names: dict[str, Any] = {}
+    exec(code_of("celery.md", library)[0].replace("redis://127.0.0.1:6379/0", sys.argv[2]), {}, names)
+    return names
+
+
 def carry_out(payload: str) -> int:
     """Do the work of a job."""
+    if HAS_SLOW_JOBS:
+        time.sleep(SLOW_JOB_S)
     _say(done=payload)
     return len(payload)
 

@@ -1,20 +1,22 @@
-"""RQ. Its worker does not fork, because 100,000 forks would take most of the run."""
+"""RQ. Its worker forks only for slow jobs, because 100,000 forks would take most of the run."""
 
-import logging
 import sys
 
 import redis
-from rq import Queue, SimpleWorker
+from rq import Queue, SimpleWorker, Worker
 from rq.job import Job
 
-from tests.long_run.programs import IDLE, RESULT_S, TIMEOUT_S, protocol
+from tests.long_run.programs import RESULT_S, TIMEOUT_S, protocol
 
 connection = redis.from_url(sys.argv[2], socket_timeout=TIMEOUT_S)
 queue = Queue(connection=connection)
+retry = protocol.settings_of("RQ")["retry"]
 
 
 def submit(payloads: list[str]) -> None:
-    jobs = [Queue.prepare_data(protocol.carry_out, [each], result_ttl=RESULT_S) for each in payloads]
+    jobs = [
+        Queue.prepare_data(protocol.carry_out, [each], result_ttl=RESULT_S, retry=retry) for each in payloads
+    ]
     queue.enqueue_many(jobs)
 
 
@@ -29,11 +31,7 @@ def finish_in_bulk() -> None:
 
 
 class PollingWorker(SimpleWorker):
-    """Stops between two jobs. At SIGTERM, RQ would drop a job that it is just fetching, also on Redis.
-
-    This worker writes a heartbeat whenever it looks for the signal. So it cannot stand for a worker that
-    only waits: an outage could find it with a write in flight.
-    """
+    """Stops between two jobs. At SIGTERM, RQ would drop a job that it is just fetching, also on Redis."""
 
     def _shutdown(self) -> None:
         self._stop_requested = True
@@ -48,10 +46,9 @@ class PollingWorker(SimpleWorker):
 
 
 def work() -> None:
-    # Minutes after BUSY has ended a worker, another one warns of its job. The ledger judges that job.
-    logging.getLogger("rq.registry").addFilter(lambda record: "AbandonedJobError" not in record.getMessage())
-    worker = SimpleWorker if IDLE in sys.argv else PollingWorker
-    worker([queue], connection=connection).work(logging_level="WARNING")
+    worker = Worker if protocol.HAS_SLOW_JOBS else PollingWorker
+    own = redis.from_url(sys.argv[2])  # as `rq worker --url` connects; RQ then sets the timeout
+    worker([Queue(connection=own)], connection=own).work(logging_level="WARNING")
 
 
 protocol.main(work, submit, finish_in_bulk)

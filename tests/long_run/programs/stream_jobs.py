@@ -1,6 +1,5 @@
 """A stream with a consumer group. The consumer acknowledges few entries until it has caught up."""
 
-import logging
 import signal
 import sys
 import threading
@@ -15,7 +14,8 @@ BATCH = 100
 READS_AHEAD = 10
 """Batches that a consumer with a backlog reads for each one that it finishes."""
 
-connection = redis.from_url(sys.argv[2], socket_timeout=TIMEOUT_S, protocol=2)
+timeout_s = None if sys.argv[1] == "worker" else TIMEOUT_S
+connection = redis.from_url(sys.argv[2], socket_timeout=timeout_s, protocol=2)
 
 
 def submit(payloads: list[str]) -> None:
@@ -57,11 +57,7 @@ def work() -> None:
     if not connection.exists(STREAM) or not connection.xinfo_groups(STREAM):
         connection.xgroup_create(STREAM, GROUP, 0, mkstream=True)
     while not stopping.is_set():
-        try:
-            consume()
-        except redis.ConnectionError as error:  # the libraries for job queues have such a loop built in
-            logging.warning("the consumer connects again: %r", error)
-            stopping.wait(1)
+        consume()
 
 
 protocol.main(work, submit)
