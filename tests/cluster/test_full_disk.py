@@ -71,10 +71,15 @@ def takes_writes(node: Node) -> bool:
 
 
 @pytest.mark.slow
-def test_only_writes_that_add_data_are_refused_at_the_reserve(node: Node) -> None:
+def test_only_writes_that_add_data_are_refused_at_the_reserve(disk: Path, node: Node) -> None:
     count, refusal = fill(node, "key")
     assert count > 100
     assert refusal.startswith("MISCONF the disk is nearly full")
+    # Btrfs releases overwritten blocks at its next commit, which could end the refusal during the checks.
+    filler = disk / "filler"
+    filler.write_bytes(bytes(2 * RESERVE_MB << 20))
+    subprocess.run(["sync", "-f", disk], check=True)
+    wait_for(lambda: not takes_writes(node), "it still refuses new data")
     with node.connect(30) as client:
         assert client.call("STRLEN", "key0") == 20_000
         with pytest.raises(ErrorReply, match="MISCONF"):
@@ -86,6 +91,8 @@ def test_only_writes_that_add_data_are_refused_at_the_reserve(node: Node) -> Non
             client.call("SET", "a", "b")
         assert client.call("DISCARD") == "OK"
         assert client.call("PEXPIRE", "key1", 10_000_000) == 1
+        client.call("DEL", "probe")
+        filler.unlink()
         for number in range(count):
             assert client.call("DEL", f"key{number}") == 1, "deletes are served, all of them"
         assert client.call("DBSIZE") == 0
