@@ -2634,9 +2634,9 @@ PLANTS: Final = (
         OUTAGES,
     ),
     Plant(
-        "outage: the proxy refuses a connection from before the outage",
+        "outage: the proxy refuses the new connection of a worker",
         "proxy/client/dispatcher.py",
-        "if not self._client.id and self._is_late:",
+        "if not self._client.id and not backend.shard.timer.has_seen_leader:",
         "if not self._client.id:",
         OUTAGES,
     ),

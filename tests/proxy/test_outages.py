@@ -381,21 +381,12 @@ def test_clients_that_look_for_the_leader_themselves_get_the_error(make_cluster:
     assert not outage.is_closed
 
 
-def test_the_proxy_refuses_new_connections_with_the_reason(make_cluster: Maker) -> None:
+@pytest.mark.parametrize("delay_ms", [100, LONG_MS])
+def test_a_new_connection_waits(make_cluster: Maker, delay_ms: float) -> None:
+    """RQ opens a connection for each job, and a process of Celery opens one to store its first result."""
     outage = Outage(make_cluster, "proxy")
     outage.begin()
-    outage.codes()
-    outage.client = outage.connect()
-    [error] = outage.client.take()
-    assert error.startswith("-LOADING the proxy finds no leader")
-    assert outage.is_closed
-
-
-def test_a_connection_from_the_beginning_of_an_outage_waits(make_cluster: Maker) -> None:
-    """RQ has just taken a job from the queue, and opens a new connection in order to run it."""
-    outage = Outage(make_cluster, "proxy")
-    outage.begin()
-    outage.cluster.advance(100)
+    outage.cluster.advance(delay_ms)
     outage.client = outage.connect()
     assert outage.codes("INCR n") == []
     assert outage.end() == [1]

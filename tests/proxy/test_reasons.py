@@ -117,12 +117,10 @@ def test_a_client_without_a_login_learns_the_cause_but_no_address(
     for name in cluster.names:
         proxy.kill(name)
     cluster.advance(3_200)
-    [to_connected] = connected.ask("CONFIG GET maxmemory")
-    [to_new] = proxy.client().take()
-    for error in (to_connected, to_new):
-        assert " the proxy finds no leader" in error
-        assert "<hidden>: Connection refused" in error
-        assert "10.0.0.1" not in error
+    [error] = connected.ask("CONFIG GET maxmemory")
+    assert " the proxy finds no leader" in error
+    assert "<hidden>: Connection refused" in error
+    assert "10.0.0.1" not in error
 
 
 @pytest.mark.parametrize(
