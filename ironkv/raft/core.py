@@ -168,6 +168,12 @@ class RaftCore:
     def last_index(self) -> int:
         return self._log.last_index
 
+    @property
+    def awaits_first_commit(self) -> bool:
+        """Whether this node has the current leader's first entry, but has not heard that it is committed."""
+        log = self._log
+        return self.leader is not None and log.last_term == self.term and log.term(log.commit) != self.term
+
     def drop_tail(self) -> None:
         """Evict from memory the entries that are durable and have been returned as committed."""
         self._log.trim(0)

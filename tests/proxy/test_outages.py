@@ -186,6 +186,36 @@ def test_requests_wait_until_the_new_leader_has_committed_an_entry(make_cluster:
     assert outage.codes(ms=1_000) + reader.take() == [1, b"v"]
 
 
+def test_requests_at_a_follower_wait_for_the_first_commit_too(make_cluster: Maker) -> None:
+    """Two of five nodes survive, and the third is slow to store the new leader's first entry."""
+    settings = {"on_follower_write": "forward", "failover_timeout_ms": TIMEOUT_MS}
+    cluster = make_cluster(5, server=settings).boot()
+    cluster.elect("node1")
+    survivors = [cluster.nodes["node2"], cluster.nodes["node3"]]
+    writers, readers = ([node.client() for node in survivors] for _ in range(2))
+    writers[0].send("SET k v")
+    cluster.advance(1_000)
+    assert writers[0].take() == [b"OK"]
+    for name in ("node1", "node4", "node5"):
+        cluster.crash(name)
+    for writer, reader in zip(writers, readers, strict=True):
+        writer.send("INCR n")
+        reader.send("GET k")
+    cluster.advance(LONG_MS)
+    cluster.boot("node5")
+    cluster.automatic_disk = False
+    for _ in range(1_500):
+        for node in survivors if any(each.leading for each in survivors) else cluster.nodes.values():
+            node.finish()
+        cluster.advance(10)
+    assert cluster.leader() in survivors
+    assert [client.take() for client in writers + readers] == [[]] * 4
+    cluster.automatic_disk = True
+    cluster.advance(1_000)
+    assert sorted(client.take() for client in writers) == [[1], [2]]
+    assert [client.take() for client in readers] == [[b"v"]] * 2
+
+
 def test_each_new_leader_gets_the_whole_failover_timeout(make_cluster: Maker) -> None:
     outage = Outage(make_cluster, "proxy")
     assert outage.proxy is not None
