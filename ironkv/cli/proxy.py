@@ -81,8 +81,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default=10.0,
         metavar="SECONDS",
         help="how long a request waits for a leader that the proxy cannot reach. While the cluster has no "
-        "leader, requests wait without a limit, and new connections are refused after this time "
-        "(default: 10)",
+        "leader, requests wait without a limit (default: 10)",
     )
     parser.add_argument(
         "--ordered",

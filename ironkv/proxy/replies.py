@@ -15,8 +15,12 @@ import hiredis
 from ironkv import errors
 from ironkv.resp.replies import Push, encode
 from ironkv.resp.spans import items_of
+from ironkv.state.commands.redis_version import REDIS_VERSION
 from ironkv.state.commands.table import Command
 from ironkv.state.commands.transactions import ABORTED
+
+PLAIN_INFO: Final = b"*1\r\n$4\r\ninfo\r\n"
+"""The only request that the proxy answers in an outage (`info_in_outage`)."""
 
 # The first byte of a reply gives its type.
 ERROR: Final = ord("-")
@@ -121,6 +125,17 @@ def as_unknown(error: bytes) -> bytes:
 def as_loading(error: bytes) -> bytes:
     """Return a CLUSTERDOWN error with the code LOADING, at which libraries wait instead of giving up."""
     return error.replace(b"-CLUSTERDOWN ", b"-LOADING ", 1)
+
+
+def info_in_outage(error: bytes) -> bytes:
+    """Return the reply to a new connection's `PLAIN_INFO`, with the cause that a CLUSTERDOWN `error` gives.
+
+    The reply tells a person why the proxy is silent. It must not be an error, because the connections of
+    ioredis begin with INFO, too. At `loading:1`, ioredis keeps its requests, and asks again a second later.
+    """
+    cause = error.removeprefix(b"-CLUSTERDOWN ")
+    text = b"redis_version:%b\r\nloading:1\r\nironkv_proxy_outage:%b" % (REDIS_VERSION.encode(), cause)
+    return b"$%d\r\n%b\r\n" % (len(text), text)
 
 
 def without_addresses(error: bytes, hosts: Iterable[str]) -> bytes:

@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from ironkv import exit_status
+from ironkv.admin.client.connection import Client
 from ironkv.cli.__main__ import main
 from ironkv.cli.advice import COMMAND, connects, parse_advice, with_connection
 from ironkv.cli.online.connection_options import access_from
@@ -27,6 +28,7 @@ from ironkv.version import PACKAGE
 from tests.cli.ports import port_for_a_cluster
 from tests.cli.secure_cluster import PASSWORD, secure_cluster
 from tests.programs import ANY_REDIS
+from tests.proxy_process import running_proxy
 
 EXAMPLES = {
     r"archive (forget|list) \{\}": r"archive \1 file:///nowhere",
@@ -176,6 +178,19 @@ def test_the_doctor_shows_why_a_proxy_has_no_leader(
             wait_for(is_explained, "the doctor shows the reason", pause=0.2)
         finally:
             proxy.kill()
+
+
+@pytest.mark.system
+@pytest.mark.extended
+def test_the_doctor_shows_why_a_proxy_lets_requests_wait(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with Cluster(1, parent=tmp_path) as cluster, running_proxy(cluster.addresses, tmp_path / "log") as port:
+        with Client("127.0.0.1", port) as client:
+            client.call("PING")
+        cluster.nodes[0].kill()
+        assert main(["doctor", "-p", str(port), "-a", "secret"]) == 2
+    assert "a proxy that cannot use a leader: the proxy finds no leader" in capsys.readouterr().out
 
 
 @pytest.mark.system

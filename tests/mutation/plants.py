@@ -2636,7 +2636,7 @@ PLANTS: Final = (
     Plant(
         "outage: the proxy refuses the new connection of a worker",
         "proxy/client/dispatcher.py",
-        "if not self._client.id and not backend.shard.timer.has_seen_leader:",
+        "if not self._client.id and not self._proxy.has_found_cluster:",
         "if not self._client.id:",
         OUTAGES,
     ),

@@ -212,7 +212,7 @@ def test_it_stays_ready_through_an_election(cluster: Cluster, proxy: VirtualProx
     assert proxy.proxy.is_ready
     proxy.kill("node3")
     cluster.advance(5100)
-    assert not proxy.proxy.is_ready
+    assert not proxy.proxy.reaches_leader
 
 
 def test_a_node_that_does_not_know_its_cluster_yet_names_the_members(cluster: Cluster) -> None:

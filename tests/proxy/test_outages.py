@@ -411,6 +411,49 @@ def test_clients_that_look_for_the_leader_themselves_get_the_error(make_cluster:
     assert not outage.is_closed
 
 
+def test_info_on_a_new_connection_gives_the_cause(make_cluster: Maker) -> None:
+    """ioredis begins with INFO, too. It repeats INFO while the reply has `loading:1`, but fails at errors."""
+    outage = Outage(make_cluster, "proxy")
+    outage.begin()
+    outage.client = outage.connect()
+    for request in ("INFO", "info"):
+        [reply] = outage.codes(request)
+        assert b"\r\nloading:1\r\nironkv_proxy_outage:the proxy finds no leader" in reply
+        assert b"<hidden>: Connection refused" in reply
+    assert outage.codes("INFO", "INCR n") == []
+    info, count = outage.end()
+    assert (b"loading:0" in info, count) == (True, 1)
+
+
+def test_new_connections_that_hang_up_leave_nothing_behind(make_cluster: Maker) -> None:
+    outage = Outage(make_cluster, "proxy")
+    assert outage.proxy is not None
+    outage.begin()
+    outage.codes()
+    for data in ("PING", "INFO", "INCR n"):
+        outage.client = outage.connect()
+        outage.client.send(data)
+        outage.half_close()
+    outage.codes(ms=500)
+    assert len(outage.proxy.proxy.clients) == 1
+    outage.end()
+    assert outage.read("GET n") is None
+
+
+def test_the_proxy_stays_ready_while_any_node_answers(make_cluster: Maker) -> None:
+    """Otherwise Kubernetes would remove all proxies from their service, and refuse new connections."""
+    outage = Outage(make_cluster, "proxy", timeout_ms=10_000)
+    assert outage.proxy is not None
+    outage.begin()
+    for _ in range(30):
+        outage.codes(ms=250)
+        assert outage.proxy.proxy.is_ready
+    assert not outage.proxy.proxy.reaches_leader
+    outage.kill(outage.survivor.id)
+    outage.codes(ms=500)
+    assert not outage.proxy.proxy.is_ready
+
+
 @pytest.mark.parametrize("delay_ms", [100, LONG_MS])
 def test_a_new_connection_waits(make_cluster: Maker, delay_ms: float) -> None:
     """RQ opens a connection for each job, and a process of Celery opens one to store its first result."""

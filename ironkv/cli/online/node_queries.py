@@ -35,6 +35,8 @@ def read_status(access: Access, *sections: str, parameters: Sequence[str] = ()) 
     and NoLeader if its address is a proxy without a leader.
     """
     first = ask_node(access, "", access.host, access.port, sections, parameters)
+    if first.why.endswith("timed out"):
+        first = replace(first, why=_ask_silent_proxy(access) or first.why)
     if first.why.startswith(_OUTAGE):
         raise NoLeader(f"{first.why}. For details, repeat this command with the address of a node")
     if first.why:
@@ -50,6 +52,19 @@ def read_status(access: Access, *sections: str, parameters: Sequence[str] = ()) 
     if direct is None or direct.why or direct.info.get("run_id") != first.info.get("run_id"):
         nodes[first.id] = first  # only the given address leads to this node, as through a tunnel
     return sorted(nodes.values(), key=lambda each: each.id)
+
+
+def _ask_silent_proxy(access: Access) -> str:
+    """Return why the proxy at this address lets requests wait; empty if there is no such proxy.
+
+    In an outage, the proxy answers only INFO, and only as the first request of a connection.
+    """
+    try:
+        with replace(access, password=None).connect(timeout=ANSWER_S) as client:
+            cause = info_of_loading(client).get("ironkv_proxy_outage")
+    except (OSError, InvalidReply):
+        return ""
+    return f"{_OUTAGE}{cause}" if cause else ""
 
 
 def _is_indirect(access: Access, node: NodeStatus, listed: Mapping[str, Any]) -> bool:

@@ -80,14 +80,14 @@ async def http_port(
     async def readyz(request: web.Request) -> web.Response:
         if frontend.problem:
             return web.Response(status=503, text=f"{frontend.problem}\n")
+        problems = "".join(
+            f"no leader: {shard.tracker.problems()}\n" for shard in proxy.shards.all if not shard.is_ready
+        )
         if proxy.is_ready:
             # The proxy stays ready despite failed connections. Without new clients, it would open no
             # further connection, and so would never learn that the failures have stopped.
             failures = "".join(f"{text}\n" for _, text in proxy.failures())
-            return web.Response(text=f"ok\n{failures}")
-        problems = "".join(
-            f"{shard.tracker.problems()}\n" for shard in proxy.shards.all if not shard.is_ready
-        )
+            return web.Response(text=f"ok\n{failures}{problems}")
         return web.Response(status=503, text=f"the proxy finds no leader, or is shutting down\n{problems}")
 
     async def metrics(request: web.Request) -> web.Response:

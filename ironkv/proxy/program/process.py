@@ -337,10 +337,10 @@ class _ProxyProcess:
         timeout_s = proxy.options.failover_timeout_s
 
         def is_ready() -> bool:
-            return proxy.is_ready and not self._frontend.problem
+            return proxy.reaches_leader and not self._frontend.problem
 
         if not await self._wait(lambda: is_ready() or self._stopping.is_set(), timeout_s):
-            if proxy.is_ready:
+            if proxy.reaches_leader:
                 raise OSError(f"cannot replace the running proxy: {self._frontend.problem}")
             problems = proxy.shards.first.tracker.problems()
             raise OSError(f"cannot replace the running proxy: no leader answers ({problems})")
