@@ -398,8 +398,9 @@ class RaftCore:
         not extended, and still expires unless a majority answers the heartbeats.
         """
         if self._lead is not None:
-            if peer in self._lead.followers:
-                self._lead.followers[peer].alive = now
+            progress = self._lead.followers.get(peer)
+            if progress is not None and not progress.is_in_later_term:
+                progress.alive = now
         elif self.role is FOLLOWER and peer == self.leader:
             self._stickiness.heard = now
             self._deadline = now + self._draw_timeout()
@@ -905,7 +906,10 @@ class RaftCore:
     def _on_read_index(self, message: ReadIndex, now: float) -> None:
         if self._lead is not None and self._is_member(message.sender):
             # A node in a later term exits on the answer, which therefore must not depend on any clock.
-            self._lead.read(message.read_id, message.sender, now, by_lease=message.term <= self._hard.term)
+            is_later = message.term > self._hard.term
+            if is_later and message.sender in self._lead.followers:
+                self._lead.followers[message.sender].is_in_later_term = True
+            self._lead.read(message.read_id, message.sender, now, by_lease=not is_later)
         else:
             self._outbox.append(
                 ReadIndexReply(self._me, message.sender, self._hard.term, message.read_id, None)

@@ -326,6 +326,7 @@ class Leader:
                 return
             progress.is_fresh = False
         progress.heard = now
+        progress.is_in_later_term = False  # for example, it has a new disk
         if progress.lost:
             self.peer_back(reply.sender, now)
         recovering = reply.recovering and self._members.has_forgotten(reply.sender, recovering=True)

@@ -1251,9 +1251,16 @@ PLANTS: Final = (
     Plant(
         "a replaced leader's lease stops a node with later entries",
         "raft/core.py",
-        "by_lease=message.term <= self._hard.term",
+        "by_lease=not is_later",
         "by_lease=True",
         ("tests/replication/test_rollbacks.py",),
+    ),
+    Plant(
+        "a node in a later term keeps a replaced leader in office",
+        "raft/core.py",
+        " and not progress.is_in_later_term:",
+        ":",
+        ("tests/raft/test_core.py",),
     ),
     Plant(
         "a compacted entry agrees with every leader",
