@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.admin.client.connection import ErrorReply
+from ironkv.storage.disk_space import update_free_bytes
 from ironkv.testing import Cluster, Node, Server, wait_for
 from tests.programs import MKFS
 from tests.small_disk import fill_completely, small_disk
@@ -185,6 +186,26 @@ def test_deletes_free_space_after_scattered_overwrites(node: Node) -> None:
     wait_for(lambda: takes_writes(node), "the node is back", 60)
     with node.connect(30) as client:
         assert all(client.call("GET", key) == values[original] for key, original in originals.items())
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("disk", ["btrfs"], indirect=True)
+def test_a_node_spends_no_space_on_pages_that_a_volume_snapshot_holds(disk: Path, node: Node) -> None:
+    """Rewriting such pages frees nothing. A copy that shares the extents acts like a volume snapshot."""
+    with node.connect(30) as client:
+        client.pipeline([("SET", number, os.urandom(100_000)) for number in range(50)])
+        client.call("SAVE")
+    node.kill()
+    subprocess.run(["cp", "--reflink=always", node.data_dir / "snapshots/data.mdb", disk], check=True)
+    update_free_bytes(disk)
+    with (disk / "filler").open("wb") as out:
+        os.posix_fallocate(out.fileno(), 0, shutil.disk_usage(disk).free - (RESERVE_MB << 20))
+    update_free_bytes(disk)
+    node.start()
+    wait_for(lambda: "are refused" in node.log_path.read_text(), "it is short of space")
+    time.sleep(5)
+    update_free_bytes(disk)
+    assert shutil.disk_usage(disk).free > (RESERVE_MB << 20) // 2
 
 
 def test_write_too_large_for_the_disk_is_refused_and_blocks_no_client(disk: Path, node: Node) -> None:

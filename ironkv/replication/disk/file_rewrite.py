@@ -4,13 +4,16 @@ Btrfs puts each write into a new extent, and frees an old extent only when all o
 LMDB reuses scattered pages, so a file of 35 MB can come to occupy 46 MB. Deleting keys does not change that,
 and the snapshot that should free their pages finds no space. So a node that is down to its reserve writes the
 file's content again, from front to back, which frees all old extents. The content does not change, and Btrfs
-overwrites nothing in place, so a crash does no harm.
+overwrites nothing in place, so a crash does no harm. Parts that a volume snapshot shares are left alone,
+because their old extents would stay, and the rewrite would only use up the reserve.
 """
 
 from __future__ import annotations
 
+import fcntl
 import logging
 import os
+import struct
 from collections.abc import Iterator
 from typing import Final
 
@@ -23,6 +26,13 @@ log = logging.getLogger(__name__)
 
 STEP_BYTES: Final = 512 << 10
 """Bytes that one task of the disk thread rewrites."""
+FS_IOC_FIEMAP: Final = 0xC020660B
+"""The ioctl that lists the extents of a file (linux/fiemap.h)."""
+FIEMAP: Final = struct.Struct("=QQ8xI4x")
+"""Its request: the offset, the length, and the number of extents for which the reply has room."""
+FIEMAP_EXTENT: Final = struct.Struct("=40xI12x")
+"""The flags of an extent in the reply."""
+FIEMAP_EXTENT_SHARED: Final = 0x2000
 
 
 class FileRewrite:
@@ -50,13 +60,22 @@ class FileRewrite:
     def _steps(self) -> Iterator[None]:
         space = self._disk.space
         with (self._snapshots.path / "data.mdb").open("r+b", buffering=0) as file:
-            # If a volume snapshot shares the old extents, the rewrite only takes space.
             while space.free > space.reserve // 4 and (data := file.read(STEP_BYTES)):
-                os.pwrite(file.fileno(), data, file.tell() - len(data))
-                update_free_bytes(self._snapshots.path)
+                offset = file.tell() - len(data)
+                if not _is_shared(file.fileno(), offset):
+                    os.pwrite(file.fileno(), data, offset)
+                    update_free_bytes(self._snapshots.path)
                 yield
 
     def _ended(self, error: BaseException | None) -> None:
         self._is_running = False
         if error is not None:
             log.warning("could not rewrite %s to free disk space: %s", self._snapshots.path, error)
+
+
+def _is_shared(file: int, offset: int) -> bool:
+    """Return whether the step at `offset` has an extent that another file uses too. Raises OSError."""
+    count = STEP_BYTES // 4096  # an extent has at least one block
+    buffer = bytearray(FIEMAP.pack(offset, STEP_BYTES, count) + bytes(count * FIEMAP_EXTENT.size))
+    fcntl.ioctl(file, FS_IOC_FIEMAP, buffer)
+    return any(flags & FIEMAP_EXTENT_SHARED for (flags,) in FIEMAP_EXTENT.iter_unpack(buffer[FIEMAP.size :]))
