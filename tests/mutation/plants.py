@@ -1132,6 +1132,13 @@ PLANTS: Final = (
         ("tests/replication/peers/test_dead_links.py",),
     ),
     Plant(
+        "a partition stretches the time limits of a fast link",
+        "replication/peers/patience.py",
+        "if took_s < QUICK_S:",
+        "if False:",
+        ("tests/replication/peers/test_dead_links.py",),
+    ),
+    Plant(
         "the time limits of a slow link do not grow",
         "replication/peers/patience.py",
         "min(2 * factor, FACTOR_MAX)",

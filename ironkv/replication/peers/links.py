@@ -1139,6 +1139,7 @@ class _Dialled(PeerLink):
         super().__init__(links)
         self.wanted = wanted
         self.is_address_stale = is_address_stale
+        self._greeted_s = 0.0
         self.closed: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         """Future that resolves when the connection is closed: True if the peer had answered."""
 
@@ -1148,6 +1149,7 @@ class _Dialled(PeerLink):
 
     def greet(self) -> None:
         """Begin the handshake. Of several attempts to connect, only one may get this far."""
+        self._greeted_s = clock.boot_s()
         if not self.transport.is_closing():
             self.transport.write(wire.hello(*self.mine[1:]))
 
@@ -1180,6 +1182,7 @@ class _Dialled(PeerLink):
 
     def _ready(self) -> None:
         self.send_probe()  # so that the peer sends its busy heartbeats here, too
+        self.links.patience.on_handshake(self.peer, clock.boot_s() - self._greeted_s)
         self.links.up(self.peer, self)
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -4,6 +4,9 @@ A connection that stays silent for a few seconds is closed and replaced (`links`
 of a router delays all packets by 8 s. Each new connection would then be closed in the same way, before it has
 delivered anything. So whenever a time limit has ended a connection, all limits for that peer are doubled: 5 s
 become 10 s, and then 20 s. They return to normal once the link has been calm for a while.
+
+A partition or a frozen peer also ends connections, and longer limits would only delay the recovery from the
+next such fault. So the limits return to normal immediately if the handshake of a new connection is quick.
 """
 
 from __future__ import annotations
@@ -16,6 +19,8 @@ FACTOR_MAX: Final = 16
 """Largest factor. The limits are then above a minute, and a dead connection must be replaced at some time."""
 CALM_S: Final = 120.0
 """Seconds without a timeout and without a large message in transit, after which the limits are normal."""
+QUICK_S: Final = 1.0
+"""Seconds within which a handshake must be complete to show that no long queue delays the link."""
 
 
 class Patience:
@@ -36,6 +41,11 @@ class Patience:
         """
         grown = max(self.factor(peer), min(2 * factor, FACTOR_MAX))
         self._grown[peer] = grown, clock.boot_s() + CALM_S
+
+    def on_handshake(self, peer: str, took_s: float) -> None:
+        """Record the duration of a successful handshake."""
+        if took_s < QUICK_S:
+            self._grown.pop(peer, None)
 
     def on_transfer(self, peer: str) -> None:
         """Keep the limits as they are, because a large message may need them until it has arrived."""

@@ -135,6 +135,7 @@ def test_a_slow_link_is_not_dead() -> None:
 
 def test_the_limits_grow_for_a_link_with_a_long_queue(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(links, "HELLO_S", 5 * CHECK_S)
+    monkeypatch.setattr(patience, "QUICK_S", CHECK_S)
 
     async def test() -> None:
         async with relayed() as (a, b, relay):
@@ -149,6 +150,20 @@ def test_the_limits_grow_for_a_link_with_a_long_queue(monkeypatch: pytest.Monkey
             monkeypatch.setattr(patience, "CALM_S", CHECK_S)
             a.links.patience.on_transfer("b")
             await until(lambda: a.links._dialled["b"].stretch == 1, "the limits are normal again")
+
+    run(test)
+
+
+def test_the_limits_are_normal_once_a_handshake_is_quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise each partition would double the time that the next one needs to heal."""
+    monkeypatch.setattr(patience, "QUICK_S", 60.0)
+
+    async def test() -> None:
+        async with relayed() as (a, _, _):
+            a.links.patience.on_timeout("b", patience.FACTOR_MAX)
+            a.links._dialled["b"].time_out("a partition")
+            await until(lambda: len(a.ups) == 2, "the link is replaced")
+            assert a.links.patience.factor("b") == 1
 
     run(test)
 
