@@ -318,7 +318,8 @@ class Node:
 
     def compact(self) -> None:
         # Above the durable index, the disk may hold entries that the current write replaces.
-        maximum = min(self.snapshot.index, self.core_now.durable_index)
+        # A snapshot above the commit index has been received, but is not installed yet.
+        maximum = min(self.snapshot.index, self.core_now.durable_index, self.core_now.commit)
         self.disk.compact(self.cluster.chance.randint(0, maximum))
 
     def receive_snapshot(self, snapshot: Snapshot) -> None:

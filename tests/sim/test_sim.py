@@ -9,7 +9,7 @@ import pytest
 from tests.sim.cluster import Cluster
 from tests.sim.faults import CALM
 
-FAILED = (1000857, 1042430, 1045192, 3002927, 3030558, 7000858, 540104639139, 851678128768)
+FAILED = (900008, 1000857, 1042430, 1045192, 3002927, 3030558, 7000858, 540104639139, 851678128768)
 """Seeds that found a fault, in the core or in the checks."""
 
 
