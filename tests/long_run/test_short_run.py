@@ -34,7 +34,7 @@ def test_the_clients_find_no_fault_in_redis(tmp_path: Path) -> None:
     run(tmp_path, "--redis")
 
 
-@pytest.mark.timeout(1_200)  # it has taken six minutes beside other tests
+@pytest.mark.timeout(2_400)  # it takes about 20 minutes on an overloaded machine
 def test_an_ordinary_month_causes_no_error(tmp_path: Path) -> None:
     MOUNT.require()
     run(
