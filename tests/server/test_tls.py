@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import random
 import select
 import signal
 import socket
 import ssl
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -24,7 +26,7 @@ import uvloop
 from ironkv.admin.client.connection import encode
 from ironkv.admin.local.processes import Process
 from ironkv.replication.peers import links
-from ironkv.system import tls
+from ironkv.system import log_format, tls
 from ironkv.system.failures import HANDSHAKES
 from ironkv.testing import Server, free_ports
 from tests.replication.peers.test_links import TIMEOUT_S, End, run, until
@@ -336,6 +338,57 @@ async def part(*ends: End) -> None:
 def two() -> tuple[End, End]:
     ports = dict(zip("ab", free_ports(2), strict=True))
     return End("a", ports), End("b", ports)
+
+
+@pytest.mark.system
+def test_a_connection_that_is_cancelled_in_its_handshake_logs_no_traceback(
+    authority: Authority, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A timeout cancels the attempt in the iteration of the event loop in which the server answers."""
+    monkeypatch.setattr(logging.getLogger("asyncio"), "filters", [])
+    monkeypatch.setattr(logging, "basicConfig", lambda **options: None)
+    log_format.begin("info", "text").close()
+    listener = socket.create_server(("127.0.0.1", 0))
+    context = tls.server_context(authority.files("127.0.0.1", clients="no"))
+    has_answered = threading.Event()
+    attempts: list[asyncio.Task[Any]] = []
+
+    def answer() -> None:
+        incoming = ssl.MemoryBIO()
+        outgoing = ssl.MemoryBIO()
+        session = context.wrap_bio(incoming, outgoing, server_side=True)
+        with listener.accept()[0] as sock, contextlib.suppress(OSError):
+            incoming.write(sock.recv(1 << 16))
+            with contextlib.suppress(ssl.SSLWantReadError):
+                session.do_handshake()
+            sock.sendall(outgoing.read())
+            has_answered.set()
+            sock.recv(1)
+
+    class Timeout(asyncio.Protocol):
+        """A second connection, which blocks the loop right after the first one has begun its handshake."""
+
+        def connection_made(self, transport: asyncio.BaseTransport) -> None:
+            has_answered.wait(TIMEOUT_S)
+            attempts[0].cancel()
+            transport.close()
+
+    async def test() -> None:
+        loop = asyncio.get_running_loop()
+        for protocol, options in ((asyncio.Protocol, {"ssl": client(authority)}), (Timeout, {})):
+            attempts.append(
+                loop.create_task(loop.create_connection(protocol, *listener.getsockname(), **options))
+            )
+        await asyncio.wait(attempts)
+        await asyncio.sleep(0)
+
+    with listener:
+        server = threading.Thread(target=answer)
+        server.start()
+        uvloop.run(test())
+        server.join()
+    assert has_answered.is_set()
+    assert "Fatal error" not in caplog.text
 
 
 @pytest.mark.system
