@@ -143,6 +143,13 @@ PLANTS: Final = (
         FREEZING,
     ),
     Plant(
+        "a replica skips the rest of a transaction if it cannot freeze a value",
+        "state/types/packing.py",
+        "raise MemoryError(str(error)) from error",
+        "raise",
+        FREEZING,
+    ),
+    Plant(
         "a draft changes the thawed value that it hands over",
         "state/keyspace/draft.py",
         "self.thaw(slot, key, value).fork()",

@@ -232,11 +232,15 @@ def packed(value: Value) -> Value:
 
 
 def _frozen(form: _PackedForm, array: bytes, known_size: int = 0) -> PackedValue:
-    """Return a frozen value with this MessagePack array of items."""
+    """Return a frozen value with this MessagePack array of items. Raises MemoryError."""
     size = len(_HEADS[form.number]) + len(array)
-    return PackedValue(
-        _FROZEN_HEAD.pack(FROZEN, form.number, array, size, known_size) + zstandard.compress(array, level=1)
-    )
+    try:
+        compressed = zstandard.compress(array, level=1)
+    except zstandard.ZstdError as error:
+        # Only an allocation can fail here. Under any other name, a replica would take the error for one that
+        # all replicas get, and would skip the rest of a transaction (`errors.LOCAL_FAILURES`).
+        raise MemoryError(str(error)) from error
+    return PackedValue(_FROZEN_HEAD.pack(FROZEN, form.number, array, size, known_size) + compressed)
 
 
 def to_encoded(value: PackedValue) -> tuple[Packed, int, int] | None:

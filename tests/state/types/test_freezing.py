@@ -5,9 +5,12 @@ from __future__ import annotations
 import random
 from contextlib import closing
 from typing import Any
+from unittest import mock
 
 import pytest
+import zstandard
 
+from ironkv.errors import FatalError
 from ironkv.state.commands.scripting.effects import EFFECTS
 from ironkv.state.commands.scripting.redis_call import Context, carry_out_write
 from ironkv.state.commands.table import find
@@ -135,6 +138,14 @@ def test_a_snapshot_has_the_value_from_before_a_read_and_a_write() -> None:
     read(machine.keyspace, "ZCARD k")
     applied("ZADD k 1 new", machine=machine)
     assert [[part[1] for _, part in capture.walk() if part]] == [*image.values()]
+
+
+def test_a_replica_without_memory_to_freeze_stops_instead_of_applying_half_a_transaction() -> None:
+    machine = feeds(4, thawed=1)
+    transaction: list[Any] = [b"EXEC", 0, [words(f"LPOP k{number}") for number in range(4)]]
+    error = zstandard.ZstdError("cannot compress: Allocation error : not enough memory")
+    with mock.patch.object(zstandard, "compress", side_effect=[error, b"", b""]), pytest.raises(FatalError):
+        applied(transaction, machine=machine)
 
 
 def test_a_draft_hands_over_what_it_has_thawed_but_not_its_changes() -> None:
