@@ -166,6 +166,19 @@ def test_a_draft_hands_over_no_value_that_was_replaced() -> None:
     assert read(machine.keyspace, "LLEN k0") == 299
 
 
+@pytest.mark.parametrize(("budget", "kept"), [(200, 50), (20, 11)])
+def test_a_draft_keeps_what_it_has_thawed_as_the_budget_allows(
+    monkeypatch: pytest.MonkeyPatch, budget: int, kept: int
+) -> None:
+    """A script that reads the same values again and again must not thaw them each time."""
+    monkeypatch.setattr(draft_module, "THAWED_MIN", 0)
+    keyspace = feeds(50, thawed=budget).keyspace
+    with closing(Draft(keyspace, NOW_MS, 2)) as draft:
+        for number in range(50):
+            read(draft, f"LINDEX k{number} 0")
+    assert structures(keyspace) == kept
+
+
 def test_a_draft_has_a_budget_too(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(draft_module, "THAWED_MIN", 0)
     keyspace = feeds(9, thawed=2).keyspace
