@@ -4343,7 +4343,7 @@ PLANTS: Final = (
     Plant(
         "pressure: entries are applied without a look at the memory",
         "state/machine/state_machine.py",
-        "self._on_holding()",
+        "self.check_memory()",
         "pass",
         PRESSURE,
     ),

@@ -84,6 +84,23 @@ def test_the_budget_follows_the_memory_without_a_timer(
     assert not structures(node.keyspace)
 
 
+def test_a_replay_has_the_whole_budget_from_its_first_entry(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    budgets = []
+    apply = state_machine.StateMachine.apply
+
+    def noting(machine: state_machine.StateMachine, entry: Any) -> Any:
+        budgets.append(machine.keyspace.thawed_max)
+        return apply(machine, entry)
+
+    monkeypatch.setattr(state_machine.StateMachine, "apply", noting)
+    (name,) = node.cluster.names
+    node.cluster.crash(name)
+    node.cluster.boot()
+    assert set(budgets) == {node.keyspace.thawed_max}
+
+
 def test_memory_purge_freezes_all_values_in_steps(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(thaw_budget, "FROZEN_AT_ONCE", THAWED_BYTES)
     client = node.client()
