@@ -115,11 +115,11 @@ def add_replay_options(parser: argparse.ArgumentParser, *, of_directory: bool = 
     )
     parser.add_argument(
         "--without",
-        type=log_position,
-        action="append",
+        type=log_positions,
+        action="extend",
         default=[],
-        metavar="ENTRY[:N]",
-        help="replay the log without this command, numbered as by `ironkv dump --log`; may be repeated",
+        metavar="ENTRY[:N[-M]]",
+        help="replay the log without these commands, numbered as by `ironkv dump --log`; may be repeated",
     )
     up_to = parser.add_mutually_exclusive_group()
     up_to.add_argument(
@@ -221,14 +221,19 @@ def _moment(text: str) -> datetime:
     return moment if moment <= now else moment - timedelta(days=1)
 
 
-def log_position(text: str) -> tuple[int, int]:
-    """Parse `4711:2`, the second command of log entry 4711, into (4711, 2). A bare `4711` gives (4711, 0).
+def log_positions(text: str) -> list[tuple[int, int]]:
+    """Parse `4711:2-3`, two commands of entry 4711, into [(4711, 2), (4711, 3)]. `4711` gives [(4711, 0)].
 
     A trailing `?` is ignored. `ironkv dump --log` prints it after an entry that may not be committed.
     """
-    if not (found := re.fullmatch(r"([0-9]{1,18})(?::([1-9][0-9]{0,9}))?\??", text)):
-        raise argparse.ArgumentTypeError("must be a log index such as 4711, or 4711:2 for its second command")
-    return int(found[1]), int(found[2] or 0)
+    if found := re.fullmatch(r"([0-9]{1,18})(?::([1-9][0-9]{0,6})(?:-([0-9]{1,7}))?)?\??", text):
+        first = int(found[2] or 0)
+        last = int(found[3] or first)
+        if first <= last:
+            return [(int(found[1]), position) for position in range(first, last + 1)]
+    raise argparse.ArgumentTypeError(
+        "must be a log index such as 4711, 4711:2 for its second command, or 4711:2-9 for several commands"
+    )
 
 
 def seconds(text: str) -> float:

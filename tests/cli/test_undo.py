@@ -63,6 +63,18 @@ def test_other_writes_of_the_entry_are_kept(builder: Builder, capsys: Capture, f
     assert outcomes(result) == {"count": "merged", "gone": "overwritten"}
 
 
+def test_a_range_leaves_out_a_whole_script(builder: Builder, capsys: Capture) -> None:
+    """`rq empty` pops and deletes each job in one script."""
+    jobs = [f"job{number}" for number in range(30)]
+    builder.write(*(f"SET {job} 1" for job in jobs), f"RPUSH queue {' '.join(jobs)}")
+    emptying = script(*(command for job in jobs for command in ("LPOP queue", f"DEL {job}")))
+    builder.write("SET before 1", emptying, "SET after 1")
+    builder.write("RPUSH queue new")
+    values, _ = export(capsys, builder.stop(), "2:2-61")
+    assert len(values.pop(b"queue")) == 31  # type: ignore[arg-type]
+    assert values == dict.fromkeys(map(str.encode, [*jobs, "before", "after"]), b"1")
+
+
 def test_only_the_keys_with_rescued_data_are_listed(builder: Builder, capsys: Capture) -> None:
     builder.write("MSET a 1 b 1 c text d 1")
     builder.write("DEL a b c d")

@@ -25,14 +25,17 @@ from __future__ import annotations
 
 import shlex
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import partial
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.data_source import DataSource
-from ironkv.cli.offline.key_listing import KeyName, print_names
+from ironkv.cli.offline.key_listing import NAMES_MAX, KeyName, print_names
 from ironkv.cli.offline.log_listing import LogLine, commands_in, is_flush, lines_of, written_keys
 from ironkv.cli.offline.undo_report import KeyResult, LaterWrite, Lengths, Outcome, length_of, print_results
 from ironkv.cli.output import Report, counted, note, shown, warn
@@ -77,9 +80,11 @@ class Undone(NamedTuple):
 
     def explain(self) -> None:
         """Print on stderr what was left out, and what later commands have done to the rescued data."""
-        for entry, position, line in self.omissions:
+        for entry, position, line in self.omissions[:NAMES_MAX]:
             words = " ".join(shown(word, 60) for word in line.words[:8])
             note(f"left out command {position} of entry {entry}: db{line.database} {words}")
+        if further := self.omissions[NAMES_MAX:]:
+            note(f"left out {counted(len(further), 'further command')}")
         if self.later_flushes:
             entry, position, line = self.later_flushes[0]
             warn(
@@ -115,7 +120,9 @@ def replay_without(
     """
     if not places:
         return Undone(source.state(last, report), [], {}, [])
-    omissions = [_find(source, entry, position, last) for entry, position in sorted(places)]
+    omissions: list[Omission] = []
+    for index, of_entry in groupby(sorted(places), key=itemgetter(0)):
+        omissions += _find(source, index, (position for _, position in of_entry), last)
     before = omissions[0].entry - 1
     history = _History(source.state(before, report), omissions)
     with closing(history.machine.keyspace) as keyspace:
@@ -134,8 +141,8 @@ def replay_without(
     return Undone(machine, omissions, repair.results, surplus, lost_slots, history.later_flushes)
 
 
-def _find(source: DataSource, index: int, position: int, last: int) -> Omission:
-    """Return the command at this place. Position 0 means the entry's only command. Raises Refused."""
+def _find(source: DataSource, index: int, positions: Iterable[int], last: int) -> Iterator[Omission]:
+    """Yield these commands of an entry. Position 0 means the entry's only command. Raises Refused."""
     if index > last:
         raise Refused(f"--without {index} is after entry {last}, at which the replay of {source.path} ends")
     if index <= source.reach[0]:
@@ -145,22 +152,26 @@ def _find(source: DataSource, index: int, position: int, last: int) -> Omission:
         )
     (entry,) = source.entries(index, index)
     lines = [line for line in lines_of(entry)[1] if line.write]
-    if not lines or position > len(lines) or (not position and len(lines) > 1):
-        raise Refused(
-            f"entry {index} has {counted(len(lines), 'command')}: give --without the first word of the "
-            f"command's line in `ironkv dump {shlex.quote(str(source.path))} --log --from {index} "
-            f"--to {index}`"
-        )
-    position = position or 1
-    line = lines[position - 1]
-    if sum(each.write is line.write for each in lines) > 1:  # such as a part of a migration's stream
-        raise Refused(f"command {position} of entry {index} was logged as one with others, so it must stay")
-    if line.words[0].upper() == b"ACL":
-        raise Refused(
-            f"command {position} of entry {index} changes users, but an export has no users: correct the "
-            "mistake with ACL SETUSER"
-        )
-    return Omission(index, position, line)
+    lines_of_write = Counter(id(line.write) for line in lines)
+    for wanted in positions:
+        if not lines or wanted > len(lines) or (not wanted and len(lines) > 1):
+            raise Refused(
+                f"entry {index} has {counted(len(lines), 'command')}: give --without the first word of the "
+                f"command's line in `ironkv dump {shlex.quote(str(source.path))} --log --from {index} "
+                f"--to {index}`"
+            )
+        position = wanted or 1
+        line = lines[position - 1]
+        if lines_of_write[id(line.write)] > 1:  # such as a part of a migration's stream
+            raise Refused(
+                f"command {position} of entry {index} was logged as one with others, so it must stay"
+            )
+        if line.words[0].upper() == b"ACL":
+            raise Refused(
+                f"command {position} of entry {index} changes users, but an export has no users: correct the "
+                "mistake with ACL SETUSER"
+            )
+        yield Omission(index, position, line)
 
 
 class _Replay(ABC):
@@ -169,6 +180,10 @@ class _Replay(ABC):
     def __init__(self, machine: StateMachine, omissions: Sequence[Omission]) -> None:
         self.machine = machine
         self.omissions = omissions
+        self.positions: dict[int, set[int]] = {}
+        """Positions of the commands to leave out, by log entry."""
+        for each in omissions:
+            self.positions.setdefault(each.entry, set()).add(each.position)
         self._numbers: dict[int, int] = {}
         """Number of each write of the present entry, by its `id`. Both replays count the writes alike."""
         self._count = 0
@@ -240,10 +255,10 @@ class _History(_Replay):
         self.lengths += [None] * len(self._numbers)
         self._always_owned &= self._owned_now()
         if b"FLUSH" in entry.data.upper():  # making the lines is much slower than this test
-            places = [(each.entry, each.position) for each in self.omissions]
+            left_out = self.positions.get(entry.index, ())
             for position, line in enumerate((line for line in commands_in(items) if line.write), 1):
                 place = entry.index, position
-                if is_flush(line) and place > places[0] and place not in places:
+                if is_flush(line) and place > self.omissions[0][:2] and position not in left_out:
                     self.later_flushes.append(Omission(*place, line))
 
     def _apply(self, db: Database, write: list[Any], now_ms: int, number: int) -> None:
@@ -273,23 +288,23 @@ class _Repair(_Replay):
         super().__init__(machine, history.omissions)
         self.results: dict[KeyName, KeyResult] = {}
         self._history = history
-        self._mistakes: list[list[Any] | None] = []
-        """Writes of the present entry that are left out."""
+        self._mistakes: set[int] = set()
+        """The `id` of each write of the present entry that is left out."""
         self._rescued: set[KeyName] = set()
         """Keys that are known to hold other data than in the cluster."""
 
     def _begin_entry(self, entry: Entry, items: list[Any]) -> None:
-        self._mistakes = []
-        if positions := [each.position for each in self.omissions if each.entry == entry.index]:
+        self._mistakes = set()
+        if positions := self.positions.get(entry.index):
             numbered = [line.write for line in commands_in(items) if line.write]
-            self._mistakes = [numbered[position - 1] for position in positions]
+            self._mistakes = {id(numbered[position - 1]) for position in positions}
 
     def _apply(self, db: Database, write: list[Any], now_ms: int, number: int) -> None:
         in_cluster = self._history.lengths[number]
         if in_cluster is None:
             return
         names = [KeyName(db.index, key) for key in written_keys(write)]
-        if any(write is mistake for mistake in self._mistakes):
+        if id(write) in self._mistakes:
             self._rescued.update(names)
             return
         later_writes = []
