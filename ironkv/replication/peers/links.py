@@ -828,6 +828,7 @@ class PeerLink(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         self.backlog = LinkBacklog(self.transport)
+        self._connected_s = clock.boot_s()
         sock = transport.get_extra_info("socket")
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.renew_limits()
@@ -838,7 +839,7 @@ class PeerLink(asyncio.Protocol):
 
     @property
     def _patience_name(self) -> str | None:
-        """Name of the other side in `Links.patience`; None for a stranger. All other shards share one."""
+        """Name of the other side in `Links.patience`; None for a stranger. Callers from shards share one."""
         return wire.ANY_SHARD if self.is_with_shard else self.peer or None
 
     def renew_limits(self) -> None:
@@ -1072,6 +1073,8 @@ class PeerLink(asyncio.Protocol):
             self.peer = hello.node
         self._frames.trust()
         self._stop_timer()
+        if self.dialled and (name := self._patience_name) is not None:
+            self.links.patience.on_handshake(name, clock.boot_s() - self._connected_s)
         self.renew_limits()
         self.links.on_identified(self)
         self._ready()
@@ -1139,7 +1142,6 @@ class _Dialled(PeerLink):
         super().__init__(links)
         self.wanted = wanted
         self.is_address_stale = is_address_stale
-        self._greeted_s = 0.0
         self.closed: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         """Future that resolves when the connection is closed: True if the peer had answered."""
 
@@ -1149,7 +1151,6 @@ class _Dialled(PeerLink):
 
     def greet(self) -> None:
         """Begin the handshake. Of several attempts to connect, only one may get this far."""
-        self._greeted_s = clock.boot_s()
         if not self.transport.is_closing():
             self.transport.write(wire.hello(*self.mine[1:]))
 
@@ -1182,7 +1183,6 @@ class _Dialled(PeerLink):
 
     def _ready(self) -> None:
         self.send_probe()  # so that the peer sends its busy heartbeats here, too
-        self.links.patience.on_handshake(self.peer, clock.boot_s() - self._greeted_s)
         self.links.up(self.peer, self)
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -144,7 +144,7 @@ class ShardLinks:
         resolver = self._links.resolver
         try:
             found = await resolver.resolve(host, accepts_stale=True)
-            timeout_s = HELLO_S * self._links.patience.factor(wire.ANY_SHARD)
+            timeout_s = HELLO_S * self._links.patience.factor(_target(link.wanted, address))
             await resolver.connect(
                 found, port, lambda ip: link, timeout_s=timeout_s, context=self._links.dialling_tls
             )
@@ -181,7 +181,7 @@ class _ToShard(PeerLink):
 
     @property
     def _patience_name(self) -> str:
-        return wire.ANY_SHARD
+        return _target(self.wanted, self._address)
 
     def send(self, frame: bytes, *, is_published: bool) -> None:
         self.was_used = True
