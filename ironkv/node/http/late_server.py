@@ -11,6 +11,7 @@ import select
 import socket
 import ssl
 import threading
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -46,7 +47,8 @@ class LateServer:
         self._is_stopped = False
         arrivals = select.poll()
         arrivals.register(self._socket, select.POLLIN)
-        threading.Thread(target=self._load, args=(arrivals,), name="http-import", daemon=True).start()
+        # This is no daemon thread, because a process that exits in the middle of the import may crash.
+        threading.Thread(target=self._load, args=(arrivals,), name="http-import").start()
 
     def renew(self, context: ssl.SSLContext, of_peers: ssl.SSLContext) -> None:
         """Use other TLS contexts for new connections, incoming and outgoing."""
@@ -59,6 +61,8 @@ class LateServer:
         """Stop serving, and close the port."""
         self._is_stopped = True
         if self._server is None:
+            with suppress(OSError):
+                self._socket.shutdown(socket.SHUT_RDWR)  # on Linux, this ends the wait in `_load`
             self._socket.close()
         else:
             self._server.stop()
@@ -66,6 +70,8 @@ class LateServer:
     def _load(self, arrivals: select.poll) -> None:
         """Import the server in a thread, and have the event loop start it."""
         arrivals.poll(DELAY_MS)
+        if self._is_stopped:
+            return
         try:
             from ironkv.node.http.server import HttpServer
         except Exception as error:

@@ -254,6 +254,30 @@ def test_node_stops_if_its_http_server_cannot_be_imported(tmp_path: Path) -> Non
         cluster.close()
 
 
+SLOW_IMPORT = """
+import sys, threading
+print("the import has begun", file=sys.stderr, flush=True)
+threading.main_thread().join()
+threading.Event().wait(0.5)
+print("the import has ended", file=sys.stderr, flush=True)
+"""
+
+
+def test_node_does_not_exit_in_the_middle_of_the_import_of_its_http_server(tmp_path: Path) -> None:
+    """The exit frees the data of C libraries, so a thread that still uses them can crash the process."""
+    (tmp_path / "aiohttp.py").write_text(SLOW_IMPORT)
+    environment = {"PYTHONPATH": str(tmp_path)}
+    cluster = Cluster(1, parent=tmp_path, settings={"http": {"enabled": True}}, environment=environment)
+    try:
+        node = cluster.nodes[0]
+        node.start()
+        wait_for(lambda: "the import has begun" in node.log_tail(), "it imports")
+        node.stop()
+        assert "the import has ended" in node.log_tail()
+    finally:
+        cluster.close()
+
+
 def test_restarted_node_can_use_its_http_port_again(tmp_path: Path) -> None:
     with Cluster(1, parent=tmp_path, settings={"http": {"enabled": True}}) as cluster:
         node = cluster.nodes[0]
