@@ -199,7 +199,11 @@ class Actor(Caller):
         assert self.computer is not None
         assert self.computer.process is not None
         if word == "<id>":
-            return [b"%d" % self._chance.choice([*self.computer.process.server.clients.by_id, 1])]
+            clients = self.computer.process.server.clients.by_id
+            number = self._chance.choice([*clients, 1])
+            if isinstance(wire := getattr(clients.get(number), "transport", None), Wire):
+                wire.may_be_unblocked = True
+            return [b"%d" % number]
         if word == "<snapshot>":
             return [b"%d" % self.computer.process.persistence.status().newest_index]
         if word == "<end>":  # a key after all records of a snapshot: the reply to it completes a backup

@@ -32,6 +32,8 @@ class Wire(Transport):
         self._requests: deque[bytes] = deque()
         """Chunks that the node has not read yet. An empty one is the end of the stream."""
         self._is_accepted = self._is_lost = False
+        self.may_be_unblocked = False
+        """Whether a bystander has picked this connection's id, as it does for CLIENT UNBLOCK."""
 
     def accept(self) -> None:
         """Tell the node of the connection. It reads nothing from it before."""

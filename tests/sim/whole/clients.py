@@ -226,6 +226,11 @@ class Client(Caller):
             # The write takes effect without the read.
             op.kind = "append"
             reply = reply[0]
+        is_timeout = request.commands[0][0].upper() == b"BLPOP" and reply is None
+        if is_timeout and self._transport is not None and self._transport.may_be_unblocked:
+            # CLIENT UNBLOCK also ends a BLPOP that waits for a leader, and so has never seen the list.
+            history.did_not_happen(op)
+            return
         if op.kind == "pop" and isinstance(reply, list):
             reply = reply[1]  # BLPOP names the key, too
         if op.kind == "lock field" and not isinstance(reply, Error):
