@@ -398,9 +398,8 @@ class RaftCore:
         not extended, and still expires unless a majority answers the heartbeats.
         """
         if self._lead is not None:
-            progress = self._lead.followers.get(peer)
-            if progress is not None and not progress.is_in_later_term:
-                progress.alive = now
+            if peer in self._lead.followers:
+                self._lead.followers[peer].alive = now
         elif self.role is FOLLOWER and peer == self.leader:
             self._stickiness.heard = now
             self._deadline = now + self._draw_timeout()
@@ -646,7 +645,11 @@ class RaftCore:
 
     def _on_append(self, message: Append, now: float) -> None:
         if message.term < self._hard.term:
-            self._answer_earlier_leader(message)
+            # Reply with the current term, so that a leader that was cut off and replaced steps down.
+            # The sender may lead the current term by now, and must not take the old round for a new one.
+            recovering = self._hard.recovering
+            reply = AppendReply(self._me, message.sender, self._hard.term, 0, None, recovering=recovering)
+            self._outbox.append(reply)
             return
         if message.term == self._hard.term and self.leader not in (None, message.sender):
             if self._lead is not None and self._is_member(message.sender):
@@ -671,25 +674,6 @@ class RaftCore:
         self._stickiness.heard_leader(message.term, message.round, now)
         self._deadline = now + self._patience
         self._follower.handle_append(message, self._stickiness.heard_round[1])
-
-    def _answer_earlier_leader(self, message: Append) -> None:
-        """Answer an Append of an earlier term, which normally comes from a leader that has been replaced.
-
-        But the sender may also lead a majority that was started from older copies of its disks. If it stepped
-        down, this node could win the election with its later entries, and that majority would have to exit.
-        So a node that has such entries and no leader asks for a read index instead. A replaced leader cannot
-        get a majority to confirm one, and soon steps down for that reason. The request's ID is the term of
-        this node's last entry, which tells `_on_read_index_reply` what the reply proves.
-        """
-        hard = self._hard
-        last_term = self._log.last_term
-        if self.leader is None and last_term > message.term and self._is_member(message.sender):
-            self._outbox.append(ReadIndex(self._me, message.sender, hard.term, last_term))
-            return
-        # The current term makes the sender step down. But the sender may lead that term by now, and must not
-        # take the old round for a new one.
-        reply = AppendReply(self._me, message.sender, hard.term, 0, None, recovering=hard.recovering)
-        self._outbox.append(reply)
 
     # -- promises -------------------------------------------------------------------------------------
 
@@ -905,24 +889,16 @@ class RaftCore:
 
     def _on_read_index(self, message: ReadIndex, now: float) -> None:
         if self._lead is not None and self._is_member(message.sender):
-            # A node in a later term exits on the answer, which therefore must not depend on any clock.
-            is_later = message.term > self._hard.term
-            if is_later and message.sender in self._lead.followers:
-                self._lead.followers[message.sender].is_in_later_term = True
-            self._lead.read(message.read_id, message.sender, now, by_lease=not is_later)
+            self._lead.read(message.read_id, message.sender, now)
         else:
             self._outbox.append(
                 ReadIndexReply(self._me, message.sender, self._hard.term, message.read_id, None)
             )
 
     def _on_read_index_reply(self, message: ReadIndexReply) -> None:
-        log = self._log
-        # A majority has confirmed the sender after it had elected a leader in the later term `read_id`
-        # (`_answer_earlier_leader`). The IDs of clients' reads are far above any term.
-        if message.index is not None and message.term < message.read_id <= log.last_term:
-            raise LeaderLacksWrites(message.sender)
         # A read index names an entry of the leader's own term. If this node has committed an older entry
         # there, the read would return data that the leader does not have.
+        log = self._log
         is_committed = message.index is not None and message.index <= log.commit
         if is_committed and log.last_term < message.term and message.sender == self.leader:
             raise LeaderLacksWrites(message.sender)

@@ -326,7 +326,6 @@ class Leader:
                 return
             progress.is_fresh = False
         progress.heard = now
-        progress.is_in_later_term = False  # for example, it has a new disk
         if progress.lost:
             self.peer_back(reply.sender, now)
         recovering = reply.recovering and self._members.has_forgotten(reply.sender, recovering=True)
@@ -502,11 +501,11 @@ class Leader:
             return -inf
         return self.rounds.confirmed_sent + LEASE_FRACTION * self._config.election_timeout_ms
 
-    def read(self, read_id: int, requester: str | None, now: float, *, by_lease: bool = True) -> None:
+    def read(self, read_id: int, requester: str | None, now: float) -> None:
         read = WaitingRead(read_id, requester)
         if requester is not None and requester not in self.followers:
             self._answer(read, None)  # a removed node must not serve reads
-        elif by_lease and self.lease_holds(now):
+        elif self.lease_holds(now):
             self._answer(read, self._log.commit)
         else:
             self._reads.add(read)

@@ -38,7 +38,6 @@ class Progress:
         "goal_set",
         "heard",
         "is_fresh",
-        "is_in_later_term",
         "is_rolled_back",
         "lost",
         "match",
@@ -52,8 +51,6 @@ class Progress:
     def __init__(self, next_index: int, now: float, *, is_fresh: bool = False) -> None:
         self.is_fresh = is_fresh
         """Whether the follower has not replied since the term began. Until then it gets only heartbeats."""
-        self.is_in_later_term = False
-        """Whether the node has left this leader's term. Its signs of life then keep no leader in office."""
         self.match = 0
         """Raft's matchIndex: the last entry known to be on the follower's disk. Reset if the disk is lost."""
         self.match_round = 0

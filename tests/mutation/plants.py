@@ -888,8 +888,8 @@ PLANTS: Final = (
         also=(
             (
                 "raft/core.py",
-                " and self._is_member(message.sender):\n            # A node in a later term",
-                ":\n            # A node in a later term",
+                " and self._is_member(message.sender):\n            self._lead.read(",
+                ":\n            self._lead.read(",
             ),
         ),
     ),
@@ -1254,27 +1254,6 @@ PLANTS: Final = (
         "not (each.lost or each.is_fresh)",
         "not each.lost",
         ("tests/raft/test_scenarios.py",),
-    ),
-    Plant(
-        "a node with later entries deposes a restored majority",
-        "raft/core.py",
-        "if self.leader is None and last_term > message.term and",
-        "if False and",
-        ("tests/replication/test_rollbacks.py",),
-    ),
-    Plant(
-        "a replaced leader's lease stops a node with later entries",
-        "raft/core.py",
-        "by_lease=not is_later",
-        "by_lease=True",
-        ("tests/replication/test_rollbacks.py",),
-    ),
-    Plant(
-        "a node in a later term keeps a replaced leader in office",
-        "raft/core.py",
-        " and not progress.is_in_later_term:",
-        ":",
-        ("tests/raft/test_core.py",),
     ),
     Plant(
         "a compacted entry agrees with every leader",

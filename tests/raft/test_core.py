@@ -140,28 +140,6 @@ def test_two_leaders_in_a_term_are_a_fault() -> None:
         other.step(Append("b", "a", 1, 0, 0, 0, 1, ()), 1.0)
 
 
-def test_a_leader_does_not_stay_for_a_node_that_is_alive_in_a_later_term() -> None:
-    """Node b still follows a, and so refuses its vote to c, which has the entries of a later leader."""
-    five = THREE | {"d", "e"}
-    core = RaftCore(RaftConfig("a", five), HardState(1), Disk(), random.Random(1), 0.0)
-    core.tick(10_000.0)
-    for peer in "bc":
-        core.step(PreVoteReply(peer, "a", 2, True), 10_000.0)
-    ready = core.ready(10_000.0)
-    assert ready is not None
-    assert ready.persist is not None
-    core.persisted(ready.persist.mark, 10_000.0)
-    for peer in "bc":
-        core.step(VoteReply(peer, "a", 2, True), 10_000.0)
-    assert core.leader == "a"
-    for now in range(10_000, 11_000, 50):
-        core.step(AppendReply("b", "a", 2, 1, 0), now)
-        core.step(ReadIndex("c", "a", 3, 3), now)
-        core.alive("c", now)
-        core.tick(now)
-    assert core.role is Role.FOLLOWER
-
-
 def test_no_read_is_served_from_committed_entries_that_the_leader_lacks() -> None:
     disk = Disk()
     disk.log = [Entry(index, 1, EntryKind.BATCH, b"") for index in (1, 2, 3)]

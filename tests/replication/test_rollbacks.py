@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 from ironkv.errors import FatalError, LeaderLacksWrites
-from ironkv.raft.messages import Append, AppendReply, ReadIndex
+from ironkv.raft.messages import Append, AppendReply
 from ironkv.replication.peers import messages
 from ironkv.storage.directory import AHEAD_FILE
 from tests.node.virtual import Cluster, VirtualNode
@@ -96,26 +96,6 @@ def test_the_round_of_an_earlier_term_is_not_repeated(cluster: Cluster, leader: 
     assert [reply.round for reply in core.ready(cluster.now).messages] == [0]
 
 
-def test_a_replaced_leader_with_a_stopped_clock_makes_no_node_exit(
-    cluster: Cluster, leader: VirtualNode
-) -> None:
-    """A virtual machine that was suspended still believes in its lease."""
-    leader.pause()
-    cluster.isolate(leader.id)
-    suspended_at = cluster.now
-    cluster.advance(2_000)
-    name = cluster.leader().id
-    cluster.crash(name)
-    core = cluster.boot(name).nodes[name].core
-    assert leader.core.lease_holds(suspended_at)
-    core.step(Append(leader.id, name, leader.core.term, 0, 0, 0, 77, ()), cluster.now)
-    (question,) = core.ready(cluster.now).messages
-    assert isinstance(question, ReadIndex)
-    leader.core.step(question, suspended_at)
-    for message in leader.core.ready(suspended_at).messages:
-        core.step(message, cluster.now)
-
-
 def restore_two_nodes(cluster: Cluster, elections: int, later_writes: int, idle_ms: int = 2_000) -> str:
     """Start two nodes from older copies, and let them take writes. Return the third node, which is down.
 
@@ -146,7 +126,7 @@ def restore_two_nodes(cluster: Cluster, elections: int, later_writes: int, idle_
 
 
 @pytest.mark.usefixtures("leader")
-@pytest.mark.parametrize("elections", [0, 1, 3], ids=["earlier term", "same term", "later term"])
+@pytest.mark.parametrize("elections", [0, 1], ids=["earlier term", "same term"])
 @pytest.mark.parametrize("later_writes", [0, 40], ids=["shorter log", "longer log"])
 def test_a_node_with_writes_that_the_majority_has_lost_exits_and_keeps_them(
     cluster: Cluster, elections: int, later_writes: int
@@ -167,6 +147,24 @@ def test_a_node_with_writes_that_the_majority_has_lost_exits_and_keeps_them(
     (cluster.path / newest / AHEAD_FILE).unlink()
     kept = cluster.boot(newest).nodes[newest]
     assert kept.group.keyspace.database(0).string(b"counter") is not None
+
+
+@pytest.mark.usefixtures("leader")
+@pytest.mark.parametrize("later_writes", [1, 40], ids=["shorter log", "longer log"])
+def test_a_node_with_entries_of_a_later_term_makes_the_restored_nodes_exit(
+    cluster: Cluster, later_writes: int
+) -> None:
+    """That node wins the election, but must neither serve nor replace the writes since the restore."""
+    newest = restore_two_nodes(cluster, 3, later_writes)
+    restored = set(cluster.nodes)
+    cluster.boot(newest)
+    for _ in restored:
+        with pytest.raises(LeaderLacksWrites):
+            cluster.advance(3_000)
+        [name] = [name for name in restored & {*cluster.nodes} if (cluster.path / name / AHEAD_FILE).exists()]
+        cluster.crash(name)
+    cluster.advance(3_000)
+    assert cluster.nodes[newest].client().ask("GET counter") != [b"20"]
 
 
 @pytest.mark.usefixtures("leader")
