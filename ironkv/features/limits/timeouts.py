@@ -32,7 +32,7 @@ class Timeouts(Feature):
         self.group.cron.every(1.0, self.check)
 
     def _limit_output(self) -> None:
-        self.server.clients.output_limit = SubscriberLimit(*map(self.settings.value, OUTPUT_SETTINGS))
+        self.server.clients.limit_subscribers(SubscriberLimit(*map(self.settings.value, OUTPUT_SETTINGS)))
 
     def check(self) -> None:
         """Close the clients that exceed a limit."""
