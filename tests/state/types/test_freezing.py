@@ -89,6 +89,15 @@ def test_commands_on_the_key_alone_do_not_thaw(line: str) -> None:
     assert not structures(keyspace)
 
 
+def test_a_union_holds_only_one_operand_unpacked() -> None:
+    machine = frozen(fill("SADD", "a"), fill("SADD", "b"), "SADD b 7")
+    assert len(read(machine.keyspace, "SUNION a b none")) == len(IDS) + 1
+    assert read(machine.keyspace, "SUNIONCARD 2 a b") == len(IDS) + 1
+    assert not structures(machine.keyspace)
+    applied("SUNIONSTORE all a b", machine=machine)
+    assert structures(machine.keyspace) == 1
+
+
 @pytest.mark.parametrize("line", ["RENAME k0 new", "RENAME k0 k1", "RENAMENX k0 k1", "MOVE k0 1"])
 def test_a_value_moves_to_another_key_without_thawing(line: str) -> None:
     """The leader charges these commands no time for thawing, so one entry may have thousands of them."""

@@ -4,22 +4,33 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from ironkv.errors import CommandError, CommandSyntaxError
+from ironkv.errors import CommandError, CommandSyntaxError, WrongType
 from ironkv.resp.replies import Members, Reply
 from ironkv.state.commands.arguments import INT64_MAX, integer_between
 from ironkv.state.commands.deletion import delete
 from ironkv.state.commands.sets.sets import find_set
 from ironkv.state.commands.table import ALL_KEYS, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.types.packing import readable
 from ironkv.state.types.sets import INTSET, LISTPACK, Set
-from ironkv.state.types.values import unshared
+from ironkv.state.types.values import Value, type_name, unshared
 
 Sets = list[Set | None]
 """One entry per key; None if the key does not exist."""
+StoredSets = Sequence[Value | None]
+"""The same, but a set may be packed."""
 
 
 def _find_sets(db: Database, keys: Iterable[bytes]) -> Sets:
     return [find_set(db, key) for key in keys]
+
+
+def _stored_sets(db: Database, keys: Iterable[bytes]) -> StoredSets:
+    """Look up the operands of a union without thawing them, because thousands may not fit into memory."""
+    values = [db.find(key, as_stored=True) for key in keys]
+    if any(value is not None and type_name(value) != b"set" for value in values):
+        raise WrongType
+    return values
 
 
 def _common(sets: Sets) -> list[bytes]:
@@ -34,17 +45,17 @@ def _common(sets: Sets) -> list[bytes]:
     return common
 
 
-def _all(sets: Sets) -> list[bytes]:
+def _all(sets: StoredSets) -> list[bytes]:
     """Return the members of all sets, each once."""
     return list(_united(sets))
 
 
-def _united(sets: Sets) -> dict[bytes, None]:
+def _united(sets: StoredSets) -> dict[bytes, None]:
     """Return the members of all sets as keys. `dict.fromkeys` could block the heartbeats for seconds."""
     every: dict[bytes, None] = {}
     for set_ in sets:
         if set_ is not None:
-            for member in set_.members():
+            for member in readable(set_).members():
                 every[member] = None
     return every
 
@@ -85,7 +96,7 @@ def _looks_everything_up(first: Set, others: list[Set]) -> bool:
     return len(first) * (1 + len(others)) // 2 <= len(first) + sum(map(len, others))
 
 
-def _shown(sets: Sets, members: list[bytes]) -> Members:
+def _shown(sets: StoredSets, members: list[bytes]) -> Members:
     """Return the members, sorted as numbers if Redis would use an intset for them."""
     if all(set_ is None or set_.encoding() == INTSET for set_ in sets):
         members.sort(key=int)
@@ -120,7 +131,7 @@ def sinter(db: Database, args: Args, now_ms: int) -> Reply:
 @command("SUNION", -2, Route.READ, "readonly @set", keys=ALL_KEYS)
 def sunion(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the union: SUNION key [key ...]."""
-    sets = _find_sets(db, args[1:])
+    sets = _stored_sets(db, args[1:])
     return _shown(sets, _all(sets))
 
 
@@ -227,7 +238,7 @@ def sunioncard(db: Database, args: Args, now_ms: int) -> Reply:
     APPROX is accepted but ignored, so the result is always exact.
     """
     keys, limit = _parse_sunioncard(args)
-    sets = _find_sets(db, keys)
+    sets = _stored_sets(db, keys)
     if limit and any(len(set_ or ()) >= limit for set_ in sets):
         return limit
     size = len(_united(sets))
@@ -262,7 +273,7 @@ def sinterstore(db: Database, args: Args, now_ms: int) -> Reply:
 )
 def sunionstore(db: Database, args: Args, now_ms: int) -> Reply:
     """Store the union and return its size: SUNIONSTORE destination key [key ...]."""
-    return _store(db, args[1], _filled(_all(_find_sets(db, args[2:]))), b"sunionstore")
+    return _store(db, args[1], _filled(_all(_stored_sets(db, args[2:]))), b"sunionstore")
 
 
 @command(
