@@ -24,7 +24,6 @@ from ironkv.modules.search.state.indexes import (
     IndexField,
     VectorOptions,
 )
-from ironkv.modules.search.state.options import unsupported
 from ironkv.resp.quoting import c_text
 from ironkv.state.commands.arguments import integer, real
 from ironkv.state.commands.table import Args
@@ -165,6 +164,10 @@ def _bad_argument(what: str, why: str) -> CommandError:
     return CommandError(f"Bad arguments for {what}: {why}")
 
 
+def _unsupported(what: str) -> CommandError:
+    return CommandError(f"ERR IronKV does not support {what}")
+
+
 def parse_create(args: Args, long_paths: LongPaths = LongPaths.COMPILE) -> IndexDefinition:
     """Parse FT.CREATE. Raises CommandError."""
     reader = _SchemaReader(args, 1, long_paths)
@@ -191,7 +194,7 @@ def _parse_index_option(reader: _SchemaReader, given: dict[str, Any]) -> None:
     elif option == b"LANGUAGE":
         given["language"] = reader.word("LANGUAGE").lower().decode("latin-1")
         if given["language"] == "chinese":
-            raise unsupported("the language chinese")
+            raise _unsupported("the language chinese")
         if given["language"] not in LANGUAGES:
             raise CommandError("Invalid language")
     elif option == b"SCORE":
@@ -205,7 +208,7 @@ def _parse_index_option(reader: _SchemaReader, given: dict[str, Any]) -> None:
     elif option == b"INDEXALL":  # it only makes the query `*` faster in Redis
         reader.one_of("INDEXALL", ("ENABLE", "DISABLE"))
     elif option in _UNSUPPORTED_OPTIONS:
-        raise unsupported(f"the option {option.decode()} of FT.CREATE")
+        raise _unsupported(f"the option {option.decode()} of FT.CREATE")
     # The keys that exist are indexed in spite of SKIPINITIALSCAN. A node builds its indexes from the keys at
     # each start, and could not tell then which keys to leave out. Redis indexes them at its next start, too,
     # so applications use the option only to save time. An error would keep them from starting.
@@ -250,7 +253,7 @@ def _parse_field(reader: _SchemaReader, on: DocumentType) -> IndexField:
         raise CommandError(f"Field `{c_text(name)}` does not have a type")
     type_word = reader.word("SCHEMA").upper().decode("latin-1")
     if type_word == "GEOSHAPE":
-        raise unsupported("fields of the type GEOSHAPE")
+        raise _unsupported("fields of the type GEOSHAPE")
     if type_word not in FieldType.__members__:
         raise CommandError(f"Invalid field type for field `{c_text(name)}`")
     field_type = FieldType(type_word)
@@ -306,7 +309,7 @@ def _parse_field_options(reader: _SchemaReader, field_type: FieldType) -> dict[s
         elif field_type is FieldType.TEXT and reader.skip(b"WEIGHT"):
             given["weight"] = reader.number("weight")
         elif field_type is FieldType.TEXT and keyword == b"PHONETIC":
-            raise unsupported("the option PHONETIC")
+            raise _unsupported("the option PHONETIC")
         elif field_type is FieldType.TAG and reader.skip(b"SEPARATOR"):
             separator = reader.word("SEPARATOR")
             if len(separator) != 1:
@@ -319,7 +322,7 @@ def _parse_field_options(reader: _SchemaReader, field_type: FieldType) -> dict[s
 def _parse_vector(reader: _SchemaReader) -> VectorOptions:
     """Parse `algorithm count name value ...`."""
     if reader.keyword == b"SVS-VAMANA":
-        raise unsupported("the algorithm SVS-VAMANA: use FLAT or HNSW")
+        raise _unsupported("the algorithm SVS-VAMANA: use FLAT or HNSW")
     algorithm = reader.one_of("vector similarity algorithm", _TUNING_OF)
     count = reader.whole_number("vector similarity number of parameters", 0, LISTED_MAX)
     if count % 2:
