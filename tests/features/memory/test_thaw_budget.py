@@ -161,7 +161,7 @@ def test_every_key_of_a_read_behind_a_write_is_charged(
     node.cluster.advance(1_100)
     monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * work_to_thaw(stored(node.keyspace, b"s0")))
     before = node.core.last_index
-    client.ask(*(line for number in range(FEEDS) for line in ("SET k v", f"SINTERCARD 1 s{number} LIMIT 1")))
+    client.ask(*(line for number in range(FEEDS) for line in ("SET k v", f"SINTER none s{number}")))
     assert node.core.last_index - before >= 4
 
 
