@@ -101,6 +101,11 @@ class HttpServer:
             self._loop.run_forever()
             self._loop.run_until_complete(self._console.close())
             self._loop.run_until_complete(port.close())
+            # A collection of the stats outlives its requests, and could not clean up on a closed loop.
+            tasks = asyncio.all_tasks(self._loop)
+            for task in tasks:
+                task.cancel()
+            self._loop.run_until_complete(asyncio.gather(*tasks, return_exceptions=True))
         except Exception:
             log.exception("the HTTP server failed")
         finally:

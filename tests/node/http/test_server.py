@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import socket
 import time
@@ -224,3 +225,5 @@ def test_connections_that_wait_for_a_response_keep_only_their_half(
                 assert held[2 if waiting == 2 else 0].recv(100) == b""
     finally:
         serving.stop()
+    serving._thread.join()
+    assert not asyncio.all_tasks(serving._loop)
