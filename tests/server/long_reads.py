@@ -49,13 +49,15 @@ def slow_down(monkeypatch: pytest.MonkeyPatch, node: OpenNode, key: bytes, secon
     """Let each lookup of a key block the event loop of a node for so long, as far as its signal can tell."""
     for kind in (Database, DraftDatabase):
 
-        def slow(database: Database, name: bytes, *more: bool, find: Callable[..., Any] = kind.find) -> Any:
+        def slow(
+            database: Database, name: bytes, as_stored: bool = False, find: Callable[..., Any] = kind.find
+        ) -> Any:
             is_here = getattr(database.keyspace, "below", database.keyspace) is node.keyspace
             if name == key and is_here and sys._getframe(1).f_code.co_name != "find":
                 is_delivered = signal(node, sys._getframe(), seconds)
                 if not is_delivered and (busy := node.features.scripts.running) is not None:
                     busy.looks += 1  # meanwhile, the event loop has looked at the script's thread
-            return find(database, name, *more)
+            return find(database, name, as_stored)
 
         monkeypatch.setattr(kind, "find", slow)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import itertools
 import sys
 from collections.abc import Iterator
@@ -131,7 +132,9 @@ def _is_short(row: Command, data: Data, args: Args) -> bool:
     calls = itertools.count()
 
     def on_event(frame: FrameType, event: str, argument: object) -> None:
-        if event in ("call", "c_call") and next(calls) > CALLS_MAX:
+        # Python ignores an exception in a generator that it is just closing.
+        is_generator = frame.f_code.co_flags & inspect.CO_GENERATOR
+        if event in ("call", "c_call") and next(calls) > CALLS_MAX and not is_generator:
             raise TooLong
 
     room: Any = SimpleNamespace(
