@@ -114,7 +114,7 @@ class IdleClient(CheckingClient):
                 self.counts["idle_writes"] += 1
 
     def shrink_to(self, memory_mb: int) -> None:
-        """Check all collections, and delete those for which smaller nodes have no room.
+        """Check all collections, and delete those that would not fit on smaller nodes.
 
         The client must not be running. A collection with a write in doubt stays, because that write could
         create it again. Raises NeverHappened, NotDone, InDoubt.
