@@ -378,15 +378,11 @@ class Cluster:
 
         Only one disk may be lost at a time: the next only after the node of the last one has recovered or was
         removed. A removed node that can still run with its damaged disk counts, too, because it may be added
-        again. The disk of the only voter that has ever started is never lost.
+        again. The last copy is never lost.
         """
-        ruling = self.checks.ruling()
-        if any(
-            voters == {computer.name}
-            for each in ruling
-            for voters in (each.voters, each.outgoing, each.voters - self.unborn())
-        ):
+        if self.has_last_copy(computer):
             return False
+        ruling = self.checks.ruling()
         others = [each for each in self.computers.values() if each is not computer]
         if any(each.disk.damaged and not each.beyond_help for each in others):
             return False
@@ -394,6 +390,14 @@ class Cluster:
             each.beyond_help or (each.lost and each.promised().recovering)
             for each in others
             if self.is_member(each, ruling)
+        )
+
+    def has_last_copy(self, computer: Computer) -> bool:
+        """Return whether the computer is the only voter, or the only one that has ever started."""
+        return any(
+            voters == {computer.name}
+            for each in self.checks.ruling()
+            for voters in (each.voters, each.outgoing, each.voters - self.unborn())
         )
 
     def unborn(self) -> set[str]:

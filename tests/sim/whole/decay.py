@@ -54,6 +54,7 @@ class Decay:
         if not keys or disk.damaged or not cluster.may_lose_a_disk(computer):
             return
         key = self._chance.choice(keys)
+        intact = table.values[key]
         damaged = disk.damage_record(self._chance, table, key)
         self._victims.add(computer.name)
         cluster.tell(f"a record in the {environment} of {computer.name} decays")
@@ -61,6 +62,9 @@ class Decay:
         def watch() -> None:
             if computer.disk is not disk or computer.beyond_help or disk.damaged > 1:
                 return
+            if table.values.get(key) == damaged and cluster.has_last_copy(computer):
+                # The operators have since removed the other voters, so this disk must not be lost.
+                table.put(key, intact)
             if table.values.get(key) == damaged:
                 cluster.world.after(EVERY_MS / 10, watch)
             else:
