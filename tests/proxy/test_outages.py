@@ -234,9 +234,7 @@ def test_the_proxy_waits_while_all_nodes_are_down(make_cluster: Maker) -> None:
 
 
 @pytest.mark.parametrize("way", ["proxy", "follower"])
-def test_a_write_whose_reply_has_expired_gets_unknown_and_is_not_repeated(
-    make_cluster: Maker, way: str
-) -> None:
+def test_a_write_gets_its_reply_after_an_outage_of_an_hour(make_cluster: Maker, way: str) -> None:
     """The write is committed, and its reply is lost. The nodes return an hour later by their clocks."""
     outage = Outage(make_cluster, way)
     cluster = outage.cluster
@@ -252,7 +250,12 @@ def test_a_write_whose_reply_has_expired_gets_unknown_and_is_not_repeated(
     cluster.heal(lose=True)
     assert outage.codes() == []
     cluster.now += 3_600_000
-    assert outage.end() + outage.codes() in ([1], ["-UNKNOWN"])
+    cluster.boot("node1", "node3")
+    if outage.proxy is not None:  # the first entry with the new time must come before the proxy's question
+        outage.proxy.connect_s = 0.7
+    cluster.elect()
+    outage.read("SET other 1")
+    assert outage.codes() == [1]
     assert outage.read("GET n") == b"1"
     outage.read("RPUSH jobs j")
     cluster.advance(100)

@@ -218,6 +218,38 @@ def test_dropped_replies_leave_their_number(monkeypatch: pytest.MonkeyPatch) -> 
     assert [kept.newest(ticket).kept for ticket in (old, new)] == [[None, None, b":3"], [None, None]]
 
 
+def test_a_reply_that_has_expired_is_still_reported(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The proxy is cut off while the leader gives a job to its worker. Other clients keep writing."""
+    monkeypatch.setattr(table, "KEPT_MS", 100)
+    sender = Sender(cluster)
+    sender.client().ask(sender.head(1, 1), "BLPOP jobs 0")
+    sender.client().ask("RPUSH jobs j")
+    cluster.advance(200)
+    sender.client().ask("INCR n")
+    cluster.elect("node2")
+    assert sender.client().ask(sender.resume(1)) == [[b"*2\r\n$4\r\njobs\r\n$1\r\nj\r\n"]]
+    sender.client().ask(sender.head(2, 1), "INCR n")
+    assert sender.client().ask(sender.resume(2)) == [[b":2\r\n"]]
+
+
+def test_expired_replies_are_bounded_and_not_replicated(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(table, "EXPIRED_BYTES", 3_000)
+    kept = Sessions()
+    kept.open(b"s", 1_000)
+    tickets = [Ticket(b"s", lane, 7) for lane in range(3)]
+    for ticket in tickets:
+        kept.keep(ticket, b"user", 0, [bytes(900)], 1)
+    kept.trim(1 + table.KEPT_MS)
+    assert [kept.expired(ticket) is not None for ticket in tickets] == [False, True, True]
+    restored = Sessions.from_plain(kept.plain())
+    assert [restored.newest(ticket).kept for ticket in tickets] == [[None]] * 3
+    assert restored.bytes == kept.bytes
+    kept.end([b"s"])
+    assert not any(map(kept.expired, tickets))
+
+
 def test_replicas_copy_no_more_replies_of_an_entry_than_they_can_keep(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
