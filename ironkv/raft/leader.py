@@ -244,9 +244,9 @@ class Leader:
 
     def _add_followers(self, now: float) -> None:
         """Start replicating to members that are new in the current configuration, even if uncommitted."""
-        is_fresh = self._log.last_term < self.term  # a member that is added later may have been one before
+        is_new_term = self._log.last_term < self.term  # a member that is added later may have been one before
         for peer in sorted(self._members.current.everybody - {self._me} - self.followers.keys()):
-            self.followers[peer] = Progress(self._log.last_index + 1, now, is_fresh=is_fresh)
+            self.followers[peer] = Progress(self._log.last_index + 1, now, awaits_first_reply=is_new_term)
 
     def _go_on_changing(self, now: float) -> None:
         """Take the next step of a membership change, once the current configuration is committed.
@@ -320,11 +320,11 @@ class Leader:
         progress = self.followers.get(reply.sender)
         if progress is None:
             return
-        if progress.is_fresh:
+        if progress.awaits_first_reply:
             if reply.match is not None and reply.match >= self.first_of_term:
                 self._contradict(reply.sender, reply.match)
                 return
-            progress.is_fresh = False
+            progress.awaits_first_reply = False
         progress.heard = now
         if progress.lost:
             self.peer_back(reply.sender, now)
@@ -425,7 +425,7 @@ class Leader:
         return tuple(
             peer
             for peer, each in self.followers.items()
-            if (each.next < first or peer in requesters) and not (each.lost or each.is_fresh)
+            if (each.next < first or peer in requesters) and not (each.lost or each.awaits_first_reply)
         )
 
     def lowest_match(self, now: float) -> int:

@@ -31,13 +31,13 @@ class Progress:
     __slots__ = (
         "_flight",
         "alive",
+        "awaits_first_reply",
         "commit_sent",
         "flight_bytes",
         "flow",
         "goal",
         "goal_set",
         "heard",
-        "is_fresh",
         "is_rolled_back",
         "lost",
         "match",
@@ -48,8 +48,8 @@ class Progress:
         "round",
     )
 
-    def __init__(self, next_index: int, now: float, *, is_fresh: bool = False) -> None:
-        self.is_fresh = is_fresh
+    def __init__(self, next_index: int, now: float, *, awaits_first_reply: bool = False) -> None:
+        self.awaits_first_reply = awaits_first_reply
         """Whether the follower has not replied since the term began. Until then it gets only heartbeats."""
         self.match = 0
         """Raft's matchIndex: the last entry known to be on the follower's disk. Reset if the disk is lost."""

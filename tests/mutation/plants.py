@@ -1251,7 +1251,7 @@ PLANTS: Final = (
     Plant(
         "a follower gets a snapshot before its first reply",
         "raft/leader.py",
-        "not (each.lost or each.is_fresh)",
+        "not (each.lost or each.awaits_first_reply)",
         "not each.lost",
         ("tests/raft/test_scenarios.py",),
     ),
