@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import struct
 import sys
 from contextlib import suppress
 from math import ceil
@@ -56,6 +57,11 @@ Smaller entries need no check, because they fit into the reserve.
 """
 BTRFS_IOC_SYNC: Final = 0x9408
 """The ioctl behind `btrfs filesystem sync` (linux/btrfs.h). Other file systems reject it."""
+BTRFS_IOC_FS_INFO: Final = 0x8400941F
+"""The ioctl that describes a Btrfs volume in 1,024 bytes. The second u64 is the number of devices."""
+FS_IOC_SETFLAGS: Final = 0x40086602
+FS_NOCOW_FL: Final = 0x00800000
+"""The ioctl and the flag behind `chattr +C` (linux/fs.h)."""
 
 
 def _space(path: Path) -> os.statvfs_result:
@@ -92,6 +98,26 @@ def update_free_bytes(path: Path) -> None:
         directory = os.open(path, os.O_RDONLY)
         try:
             fcntl.ioctl(directory, BTRFS_IOC_SYNC)
+        finally:
+            os.close(directory)
+
+
+def disable_copy_on_write(path: Path) -> None:
+    """Make Btrfs overwrite the future files of this directory in place, as other file systems do.
+
+    Otherwise Btrfs puts each write into a new extent, and frees an old extent only when all of it has been
+    overwritten. LMDB reuses scattered pages, so a file of 35 MB can come to occupy 46 MB, and the snapshot
+    that should free the pages of deleted keys finds no space.
+
+    Such files have no checksums of Btrfs, but each record has its own. A volume with several devices is left
+    alone, because Btrfs needs its checksums to choose the intact copy of a mirror.
+    """
+    with suppress(OSError):
+        directory = os.open(path, os.O_RDONLY)
+        try:
+            (devices,) = struct.unpack_from("=8xQ", fcntl.ioctl(directory, BTRFS_IOC_FS_INFO, bytes(1024)))
+            if devices == 1:
+                fcntl.ioctl(directory, FS_IOC_SETFLAGS, struct.pack("=I4x", FS_NOCOW_FL))
         finally:
             os.close(directory)
 
@@ -255,7 +281,6 @@ class DiskSpace:
         self._map_size = map_size
         self._uncounted = 0
         """Bytes of snapshots that the file system may not have subtracted from its free space yet."""
-        self.is_btrfs = filesystem(path) == "btrfs"
 
     @property
     def reserve(self) -> int:
@@ -282,9 +307,6 @@ class DiskSpace:
 
         The last write of a snapshot (`is_last`) may use the reserve, because a complete snapshot lets the
         node trim the journal. That write must only leave 1 MiB (`FULL_BYTES`) free for the trimming.
-
-        On Btrfs, even a write to reusable pages takes free space. Any write there must leave half of the
-        reserve, which the node needs to win that space back (`replication.disk.file_rewrite`).
         """
         self._uncounted += size
         # The other half is for the journal's writes, which may be uncounted too.
@@ -292,11 +314,10 @@ class DiskSpace:
             update_free_bytes(self._path)
             self._uncounted = size
         left = self.free - size
-        reserve = self.reserve
-        least = max(FULL_BYTES, reserve // 2 if self.is_btrfs else 0)
-        if (size <= reusable or is_last) and left >= least:
+        if (size <= reusable or is_last) and left >= FULL_BYTES:
             return True
         # Stop a little early: the file may yet grow for a write that does not find adjacent free pages.
+        reserve = self.reserve
         return left >= reserve + for_journal + min(3 * size, reserve // 4)
 
     def for_entry(self, size: int, usage: DiskUsage, *, refusing: bool) -> str | None:

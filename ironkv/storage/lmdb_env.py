@@ -28,6 +28,7 @@ from typing import Final
 
 import lmdb
 
+from ironkv.storage.disk_space import disable_copy_on_write
 from ironkv.storage.flush import sync_directory, sync_own_name
 
 LOCK_BYTES: Final = 8192
@@ -38,14 +39,17 @@ LMDB_SYSTEM_ERRORS: Final = (lmdb.Error, lmdb.ReadonlyError, lmdb.LockError, lmd
 """Exact types of the exceptions by which LMDB passes on an error of the operating system."""
 
 
-def open_env(path: Path, map_size: int, tables: tuple[bytes, ...], *, readonly: bool) -> lmdb.Environment:
+def open_env(
+    path: Path, map_size: int, tables: tuple[bytes, ...], *, readonly: bool, in_place: bool = False
+) -> lmdb.Environment:
     """Open the environment in the directory `path`. Raises OSError, and lmdb.Error if it may be corrupt.
 
-    It can grow to `map_size` bytes, or to less if the address space is too small for that.
+    It can grow to `map_size` bytes, or to less if the address space is too small for that. With `in_place`,
+    a new environment is created without copy-on-write (`disable_copy_on_write`).
     """
     map_size = _fitting(map_size, path / "data.mdb")
     if not readonly and not (path / "data.mdb").exists():
-        _make(path, map_size, tables)
+        _make(path, map_size, tables, in_place=in_place)
     with nullcontext(path) if readonly else _with_lock_in_memory(path) as directory:
         try:
             environment = lmdb.open(
@@ -116,10 +120,12 @@ def _fitting(map_size: int, file: Path) -> int:
     return map_size
 
 
-def _make(path: Path, map_size: int, tables: tuple[bytes, ...]) -> None:
+def _make(path: Path, map_size: int, tables: tuple[bytes, ...], *, in_place: bool) -> None:
     temporary = path.with_name(path.name + ".new")
     shutil.rmtree(temporary, ignore_errors=True)
     temporary.mkdir(parents=True)
+    if in_place:
+        disable_copy_on_write(temporary)
     # LMDB would map a sparse file, and on a full disk its first write there would crash the process (SIGBUS).
     (temporary / "lock.mdb").write_bytes(bytes(LOCK_BYTES))
     check_mappable(temporary / "lock.mdb")

@@ -143,15 +143,14 @@ def test_snapshot_without_room_stops_new_data_and_leaves_the_reserve(disk: Path,
             with pytest.raises(ErrorReply, match="not enough free disk space"):
                 client.call("SAVE")
         wait_for(lambda: not takes_writes(node), "it refuses new data")
-        # The files never shrink, but Btrfs borrows a part of the reserve while pages are overwritten.
-        wait_for(lambda: shutil.disk_usage(disk).free >= RESERVE_MB << 20, "the reserve is free")
+        assert shutil.disk_usage(disk).free >= RESERVE_MB << 20
         client.call("DEL", *copies[100:])
     wait_for(lambda: takes_writes(node), "there is room again after the deletes", 30)
 
 
 @pytest.mark.nightly
 def test_deletes_free_space_after_scattered_overwrites(node: Node) -> None:
-    """Btrfs keeps each extent that is overwritten only in part, so the file occupies more than its size."""
+    """With copy-on-write, Btrfs would keep each extent that is overwritten only in part."""
     chance = random.Random(1)
     values = [chance.randbytes(size) for size in (500, 3_000, 9_000, 30_000, 100_000, 300_000)]
     originals: dict[str, int] = {}
@@ -190,13 +189,16 @@ def test_deletes_free_space_after_scattered_overwrites(node: Node) -> None:
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("disk", ["btrfs"], indirect=True)
-def test_a_node_spends_no_space_on_pages_that_a_volume_snapshot_holds(disk: Path, node: Node) -> None:
-    """Rewriting such pages frees nothing. A copy that shares the extents acts like a volume snapshot."""
+def test_deletes_free_space_in_a_directory_that_was_copied(disk: Path, node: Node) -> None:
+    """A copy has one large extent, which Btrfs frees only when all of it has been overwritten."""
     with node.connect(30) as client:
         client.pipeline([("SET", number, os.urandom(100_000)) for number in range(50)])
         client.call("SAVE")
     node.kill()
-    subprocess.run(["cp", "--reflink=always", node.data_dir / "snapshots/data.mdb", disk], check=True)
+    file = node.data_dir / "snapshots/data.mdb"
+    copy = disk / "copy"
+    copy.write_bytes(file.read_bytes())
+    copy.replace(file)
     update_free_bytes(disk)
     with (disk / "filler").open("wb") as out:
         os.posix_fallocate(out.fileno(), 0, shutil.disk_usage(disk).free - (RESERVE_MB << 20))
@@ -205,7 +207,10 @@ def test_a_node_spends_no_space_on_pages_that_a_volume_snapshot_holds(disk: Path
     wait_for(lambda: "are refused" in node.log_path.read_text(), "it is short of space")
     time.sleep(5)
     update_free_bytes(disk)
-    assert shutil.disk_usage(disk).free > (RESERVE_MB << 20) // 2
+    assert shutil.disk_usage(disk).free > (RESERVE_MB << 20) // 2, "an idle node spends no space"
+    with node.connect(30) as client:
+        client.call("DEL", *range(50))
+    wait_for(lambda: takes_writes(node), "there is room again after the deletes", 30)
 
 
 def test_write_too_large_for_the_disk_is_refused_and_blocks_no_client(disk: Path, node: Node) -> None:

@@ -10,7 +10,6 @@ Reading order
     undo_point          keeps the data from before a FLUSHALL or FLUSHDB, so that it can be restored
     scrubbing           finds and repairs corruption in the files while the node runs
     disk_monitor        notices when this node runs out of disk space
-    file_rewrite        wins back the space that Btrfs keeps for overwritten pages
     full_disks          tracks which voters have run out of disk space
     slow_disk           warns when journal writes take long
     state_refetch       replaces a wrong state by a snapshot from the leader

@@ -25,7 +25,6 @@ from ironkv.errors import CommandError, FatalError, InvariantViolation
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry
 from ironkv.replication.disk.disk_monitor import UNPACED, DiskMonitor
-from ironkv.replication.disk.file_rewrite import FileRewrite
 from ironkv.replication.disk.persistence_status import LoadProgress, PersistenceStatus
 from ironkv.replication.disk.scrubbing import Scrubber
 from ironkv.replication.disk.snapshot_requests import REPEAT_MS, SnapshotRequests
@@ -156,7 +155,6 @@ class Persistence:
         mapped = int(self.journal.view()["bytes_mapped"])
         space = DiskSpace(path, settings.disk.quota, settings.disk.reserve, mapped)
         self.disk = DiskMonitor(space, self.journal, self.snapshots, self.compaction)
-        self._file_rewrite = FileRewrite(self._snapshotting, self.disk, self.snapshots)
         self.undo_point = UndoPoint(settings.snapshot, self)
         self.limit_trimming(self.undo_point.last_unneeded)
         self.scrubber = Scrubber(self, self.journal, self.writer, self.snapshots, self.compaction)
@@ -234,7 +232,6 @@ class Persistence:
         """Take, offer and request snapshots, and trim the journal. This is due a few times a second."""
         core = self._env.driver.core
         self.disk.run_periodic(core.durable_index, now)
-        self._file_rewrite.run_periodic()
         self.requests.expire(now)
         # While this node fetches the state itself, its own snapshots are of no use to others.
         needs_snapshot = core.needs_snapshot(self.requests.satisfiable) if not self.refetching.active else ()

@@ -32,8 +32,6 @@ class SnapshotSpace:
         """Sizes of the images that the snapshot in progress has written."""
         self.written_bytes = 0
         """Total size of those images."""
-        self.stored_bytes = 0
-        """Total size of all images that this process has written."""
         self.newest_bytes = 0
         self.refused_bytes = 0
         """Size of a snapshot when it ran out of disk space; 0 after the next complete snapshot."""
@@ -63,9 +61,7 @@ class SnapshotSpace:
         self.written_bytes += images.total()
         self.scattered_bytes = min(self.scattered_bytes, free)
         fits = self.allows(images.total(), free - self.scattered_bytes, is_last)
-        if fits:
-            self.stored_bytes += images.total()
-        else:
+        if not fits:
             self.refused_bytes = self.written_bytes
         return fits
 
