@@ -82,6 +82,7 @@ def _with_lock_in_memory(path: Path) -> Iterator[Path]:
             directory = Path(stack.enter_context(TemporaryDirectory(prefix="ironkv-", dir=SHARED_MEMORY)))
             (directory / "lock.mdb").write_bytes(bytes(LOCK_BYTES))
             (directory / "data.mdb").symlink_to(path.absolute() / "data.mdb")
+            (directory / "data.mdb").stat()  # a mount with the option nosymfollow refuses to follow the link
         except OSError:
             directory = path
         yield directory

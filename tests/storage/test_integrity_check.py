@@ -22,7 +22,8 @@ from ironkv.storage.integrity_check import check_unlocked
 from ironkv.storage.lmdb_env import open_env
 from ironkv.testing import free_ports, surroundings
 from tests.cli.conftest import Builder, fill
-from tests.programs import MERGERFS
+from tests.programs import MERGERFS, MOUNT
+from tests.small_disk import small_disk
 
 PAGE = 4096
 
@@ -147,6 +148,17 @@ def test_the_lock_file_is_in_memory_if_possible(
         assert any((path / "lock.mdb").read_bytes()) != has_shared_memory
         assert not [*memory.glob("*")]
         assert not any(file.is_symlink() for file in path.iterdir())
+
+
+@pytest.mark.system
+def test_the_lock_file_stays_on_disk_if_shared_memory_follows_no_links(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with small_disk(tmp_path / "memory", 64) as memory:
+        subprocess.run([MOUNT.require(), "-o", "remount,nosymfollow", memory], check=True)
+        monkeypatch.setattr("ironkv.storage.lmdb_env.SHARED_MEMORY", str(memory))
+        with open_env(tmp_path / "journal", 1 << 20, (b"entries",), readonly=False):
+            assert any((tmp_path / "journal" / "lock.mdb").read_bytes())
 
 
 def test_a_file_that_cannot_be_opened_is_named_and_is_no_fatal_error(tmp_path: Path) -> None:
