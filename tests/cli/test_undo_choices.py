@@ -160,6 +160,24 @@ def test_a_consumer_group_keeps_the_entries_that_it_has_not_read() -> None:
     assert held == [(1, b"rescued"), (2, b"rescued"), (4, b"other")]
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "expected"),
+    [
+        ("HSET q name Ada mail old", "HSET q name Bo; HSETNX q mail new; HSET q name Cy", "dropped"),
+        (
+            f"{STREAM[0]}; XGROUP CREATE q g 0",
+            "XDEL q 1; XGROUP CREATE q g 0 MKSTREAM; XADD q 3 f x; XREADGROUP GROUP g worker STREAMS q >",
+            "pending",
+        ),
+    ],
+    ids=["dropped", "pending"],
+)
+def test_an_overwrite_does_not_hide_what_the_operator_must_do(before: str, after: str, expected: str) -> None:
+    log = Log(split(before), split("FLUSHALL"), split(after))
+    (result,) = replay_without(log, [(3, 0)], 4, silent).results.values()
+    assert result.outcome == expected
+
+
 @pytest.mark.parametrize("first_hit", ["SET hits 1 PX {} NX", "INCR hits; PEXPIRE hits {} NX"])
 def test_a_rescued_rate_limiter_keeps_a_ttl(first_hit: str) -> None:
     """Each entry takes 1 ms. So the rescued counter would expire before the last hit."""

@@ -37,7 +37,7 @@ from ironkv.cli.failure import Refused
 from ironkv.cli.offline.data_source import DataSource
 from ironkv.cli.offline.key_listing import NAMES_MAX, KeyName, print_names
 from ironkv.cli.offline.log_listing import LogLine, commands_in, is_flush, lines_of, written_keys
-from ironkv.cli.offline.undo_report import KeyResult, LaterWrite, Lengths, Outcome, length_of, print_results
+from ironkv.cli.offline.undo_report import KeyResult, LaterWrite, Lengths, length_of, print_results
 from ironkv.cli.output import Report, counted, note, shown, warn
 from ironkv.errors import LOCAL_FAILURES, CommandError, FatalError
 from ironkv.raft.messages import BATCH, Entry
@@ -323,7 +323,7 @@ class _Repair(_Replay):
         for later in later_writes:
             outcome = later.outcome(has_failed=has_failed)
             known = self.results.get(later.key)
-            if known is None or (known.outcome is Outcome.MERGED and outcome is not Outcome.MERGED):
+            if known is None or outcome.urgency > known.outcome.urgency:
                 self.results[later.key] = KeyResult(outcome, shown(write[0].upper()), self.machine.applied)
             key = later.key.name
             if (own_ms := db.deadline(key)) and own_ms < self._history.deadlines.get((number, key), 0):

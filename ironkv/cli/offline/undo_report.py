@@ -48,6 +48,11 @@ class Outcome(StrEnum):
     PENDING = "pending"
     """A consumer group has read past rescued entries, which are pending now."""
 
+    @property
+    def urgency(self) -> int:
+        """Rank among the outcomes of one key. The report shows the first outcome of the highest rank."""
+        return {Outcome.MERGED: 0, Outcome.PENDING: 2, Outcome.DROPPED: 3}.get(self, 1)
+
 
 class KeyResult(NamedTuple):
     """The outcome for one key, with the name and the log entry of the later command that has decided it."""
