@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import random
-from contextlib import closing
+import sys
+from contextlib import closing, nullcontext
 from typing import Any
 from unittest import mock
 
@@ -13,13 +14,13 @@ import zstandard
 from ironkv.errors import FatalError
 from ironkv.state.commands.scripting.effects import EFFECTS
 from ironkv.state.commands.scripting.redis_call import Context, carry_out_write
-from ironkv.state.commands.table import find
+from ironkv.state.commands.table import WRITE, find
 from ironkv.state.keyspace import draft as draft_module
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.state.types.packing import PackedValue
+from ironkv.state.types.packing import PackedValue, readable
 from ironkv.storage.snapshots.capture import Capture
 from tests.state.types.test_fork import state
 from tests.state.types.test_packing import NOW_MS, applied, stored, structures, words
@@ -89,13 +90,57 @@ def test_commands_on_the_key_alone_do_not_thaw(line: str) -> None:
     assert not structures(keyspace)
 
 
-def test_a_union_holds_only_one_operand_unpacked() -> None:
-    machine = frozen(fill("SADD", "a"), fill("SADD", "b"), "SADD b 7")
-    assert len(read(machine.keyspace, "SUNION a b none")) == len(IDS) + 1
-    assert read(machine.keyspace, "SUNIONCARD 2 a b") == len(IDS) + 1
-    assert not structures(machine.keyspace)
-    applied("SUNIONSTORE all a b", machine=machine)
-    assert structures(machine.keyspace) == 1
+OPERANDS = 16
+COMBINING = [
+    *(("SADD", f"{name} {{keys}}") for name in ("SINTER", "SUNION", "SDIFF")),
+    *(("SADD", f"{name}STORE k1 {{keys}}") for name in ("SINTER", "SUNION", "SDIFF")),
+    *(("SADD", f"{name}CARD {OPERANDS} {{keys}} LIMIT 999") for name in ("SINTER", "SUNION", "SDIFF")),
+    *(("ZADD", f"{name} {OPERANDS} {{keys}} WITHSCORES") for name in ("ZINTER", "ZUNION", "ZDIFF")),
+    *(("ZADD", f"{name}STORE k1 {OPERANDS} {{keys}}") for name in ("ZINTER", "ZUNION", "ZDIFF")),
+    ("SADD", f"ZINTERSTORE k1 {OPERANDS} {{keys}}"),
+    ("ZADD", f"ZINTERCARD {OPERANDS} {{keys}}"),
+    ("HSET", f"SORT numbers BY k*->{IDS[0]} GET k*->1 STORE k1"),
+]
+
+
+@pytest.mark.parametrize("is_draft", [False, True])
+@pytest.mark.parametrize(("command", "line"), COMBINING)
+def test_the_budget_holds_within_a_command_with_many_operands(
+    monkeypatch: pytest.MonkeyPatch, command: str, line: str, is_draft: bool
+) -> None:
+    """A leader with ample memory has all operands thawed, so its dry run tells nothing about a follower."""
+    monkeypatch.setattr(draft_module, "THAWED_MIN", 0)
+    args = words(line.format(keys=" ".join(f"k{number}" for number in range(OPERANDS))))
+    thawed: list[Any] = []
+    peaks = []
+    unpacked = PackedValue.unpacked
+
+    def noting(value: PackedValue) -> Any:
+        thawed.append(unpacked(value))
+        references = [*map(sys.getrefcount, thawed)]
+        peaks.append(sum(count > references[-1] for count in references))  # nothing uses the last one yet
+        return thawed[-1]
+
+    def outcome(budget: int) -> Any:
+        lines = [fill(command, f"k{n}") + " " + ELEMENTS[command].format(n) for n in range(OPERANDS)]
+        below = frozen(*lines, "RPUSH numbers " + " ".join(map(str, range(OPERANDS)))).keyspace
+        below.thawed_max = budget
+        with closing(Draft(below, NOW_MS, 2)) as draft, mock.patch.object(PackedValue, "unpacked", noting):
+            keyspace = draft if is_draft else below
+            with keyspace.writing() if find(args).route is WRITE else nullcontext():
+                reply = find(args).handler(keyspace.database(0), args, NOW_MS)
+            peaks.append(structures(keyspace))
+            return reply, [*readable(stored(keyspace, b"k1")).pieces(1_000)]
+
+    short = outcome(0)
+    assert max(peaks) <= 3
+    assert outcome(1 << 30) == short
+
+
+def test_operands_stay_thawed_while_the_budget_allows() -> None:
+    keyspace = frozen(fill("SADD", "a"), fill("SADD", "b")).keyspace
+    read(keyspace, "SUNION a b")
+    assert structures(keyspace) == 2
 
 
 @pytest.mark.parametrize("line", ["RENAME k0 new", "RENAME k0 k1", "RENAMENX k0 k1", "MOVE k0 1"])

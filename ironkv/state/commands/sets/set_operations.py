@@ -2,35 +2,46 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from itertools import filterfalse, islice
 
 from ironkv.errors import CommandError, CommandSyntaxError, WrongType
 from ironkv.resp.replies import Members, Reply
 from ironkv.state.commands.arguments import INT64_MAX, integer_between
 from ironkv.state.commands.deletion import delete
-from ironkv.state.commands.sets.sets import find_set
 from ironkv.state.commands.table import ALL_KEYS, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.types.packing import readable
+from ironkv.state.types.packing import ELEMENTS_MAX, readable
 from ironkv.state.types.sets import INTSET, LISTPACK, Set
 from ironkv.state.types.values import Value, type_name, unshared
 
-Sets = list[Set | None]
-"""One entry per key; None if the key does not exist."""
-StoredSets = Sequence[Value | None]
-"""The same, but a set may be packed."""
+Sets = list[Value | None]
+"""One entry per key; None if the key does not exist. A set may be packed (`Database.find_operand`)."""
 
 
 def _find_sets(db: Database, keys: Iterable[bytes]) -> Sets:
-    return [find_set(db, key) for key in keys]
-
-
-def _stored_sets(db: Database, keys: Iterable[bytes]) -> StoredSets:
-    """Look up the operands of a union without thawing them, because thousands may not fit into memory."""
-    values = [db.find(key, as_stored=True) for key in keys]
-    if any(value is not None and type_name(value) != b"set" for value in values):
-        raise WrongType
+    values = []
+    for key in keys:
+        value = db.find_operand(key)
+        if value is not None and type_name(value) != b"set":
+            raise WrongType
+        values.append(value)
     return values
+
+
+def count_kept(
+    members: Iterable[bytes], others: list[Value], limit: int, keep: Callable[..., Iterable[bytes]] = filter
+) -> int:
+    """Count the members that all `others` have, or with `filterfalse` that none has. `limit` may be 0."""
+    count = 0
+    left = iter(members)
+    while kept := [*islice(left, ELEMENTS_MAX)]:  # in chunks, because the limit may stop the loop early
+        for other in others:
+            kept = [*keep(readable(other).__contains__, kept)]
+        count += len(kept)
+        if 0 < limit <= count:
+            return limit
+    return count
 
 
 def _common(sets: Sets) -> list[bytes]:
@@ -38,19 +49,19 @@ def _common(sets: Sets) -> list[bytes]:
     if None in sets:
         return []
     smallest, *others = sorted((set_ for set_ in sets if set_ is not None), key=len)
-    common = smallest.members()
+    common: list[bytes] = readable(smallest).members()
     for other in others:
         if other is not smallest:
-            common = list(filter(other.__contains__, common))
+            common = list(filter(readable(other).__contains__, common))
     return common
 
 
-def _all(sets: StoredSets) -> list[bytes]:
+def _all(sets: Sets) -> list[bytes]:
     """Return the members of all sets, each once."""
     return list(_united(sets))
 
 
-def _united(sets: StoredSets) -> dict[bytes, None]:
+def _united(sets: Sets) -> dict[bytes, None]:
     """Return the members of all sets as keys. `dict.fromkeys` could block the heartbeats for seconds."""
     every: dict[bytes, None] = {}
     for set_ in sets:
@@ -67,13 +78,13 @@ def _left(sets: Sets) -> list[bytes]:
         return []
     others = [other for other in rest if other is not None]
     if _looks_everything_up(first, others):
-        left = first.members()
-        for other in sorted(others, key=len, reverse=True):
+        left: list[bytes] = readable(first).members()
+        for other in map(readable, sorted(others, key=len, reverse=True)):
             left = [member for member in left if member not in other]
         return left
     remaining = _united([first])
     for other in others:
-        for member in other:
+        for member in readable(other):
             remaining.pop(member, None)
     return list(remaining)
 
@@ -84,19 +95,19 @@ def _difference(sets: Sets) -> Set:
     others = [other for other in rest if other is not None]
     if first is None or first in others or _looks_everything_up(first, others):
         return _filled(_left(sets))
-    result = _filled(first.members())
+    result = _filled(readable(first).members())
     for other in others:
-        for member in other:
+        for member in readable(other):
             result.remove(member)
     return result
 
 
-def _looks_everything_up(first: Set, others: list[Set]) -> bool:
+def _looks_everything_up(first: Value, others: list[Value]) -> bool:
     """Return whether looking up each member costs less than removing the other sets' members from a copy."""
     return len(first) * (1 + len(others)) // 2 <= len(first) + sum(map(len, others))
 
 
-def _shown(sets: StoredSets, members: list[bytes]) -> Members:
+def _shown(sets: Sets, members: list[bytes]) -> Members:
     """Return the members, sorted as numbers if Redis would use an intset for them."""
     if all(set_ is None or set_.encoding() == INTSET for set_ in sets):
         members.sort(key=int)
@@ -131,7 +142,7 @@ def sinter(db: Database, args: Args, now_ms: int) -> Reply:
 @command("SUNION", -2, Route.READ, "readonly @set", keys=ALL_KEYS)
 def sunion(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the union: SUNION key [key ...]."""
-    sets = _stored_sets(db, args[1:])
+    sets = _find_sets(db, args[1:])
     return _shown(sets, _all(sets))
 
 
@@ -178,13 +189,7 @@ def sintercard(db: Database, args: Args, now_ms: int) -> Reply:
     smallest, *others = sorted(sets, key=len)
     if not others:
         return min(len(smallest), limit or len(smallest))
-    found = 0
-    for member in smallest:
-        if all(member in other for other in others):
-            found += 1
-            if found == limit:
-                break
-    return found
+    return count_kept(readable(smallest), others, limit)
 
 
 @command(
@@ -202,12 +207,7 @@ def sdiffcard(db: Database, args: Args, now_ms: int) -> Reply:
     if not limit:
         return len(_left(sets))
     others = [other for other in sets[1:] if other is not None]
-    found = 0
-    for member in sets[0] or ():
-        found += not any(member in other for other in others)
-        if found == limit:
-            break
-    return found
+    return count_kept(readable(sets[0]) or (), others, limit, filterfalse)
 
 
 def _parse_sunioncard(args: Args) -> tuple[list[bytes], int]:
@@ -238,7 +238,7 @@ def sunioncard(db: Database, args: Args, now_ms: int) -> Reply:
     APPROX is accepted but ignored, so the result is always exact.
     """
     keys, limit = _parse_sunioncard(args)
-    sets = _stored_sets(db, keys)
+    sets = _find_sets(db, keys)
     if limit and any(len(set_ or ()) >= limit for set_ in sets):
         return limit
     size = len(_united(sets))
@@ -273,7 +273,7 @@ def sinterstore(db: Database, args: Args, now_ms: int) -> Reply:
 )
 def sunionstore(db: Database, args: Args, now_ms: int) -> Reply:
     """Store the union and return its size: SUNIONSTORE destination key [key ...]."""
-    return _store(db, args[1], _filled(_all(_stored_sets(db, args[2:]))), b"sunionstore")
+    return _store(db, args[1], _filled(_all(_find_sets(db, args[2:]))), b"sunionstore")
 
 
 @command(

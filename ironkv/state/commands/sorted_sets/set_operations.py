@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from itertools import islice, repeat
 from operator import itemgetter
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError, CommandSyntaxError, WrongType
 from ironkv.resp.replies import Pairs, Reply
@@ -13,10 +13,12 @@ from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import integer, real
 from ironkv.state.commands.numkeys import amount, numbered_keys
 from ironkv.state.commands.ordering import in_order
+from ironkv.state.commands.sets.set_operations import count_kept
 from ironkv.state.commands.sorted_sets.ranges import store
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.types.sets import Set
+from ironkv.state.types.packing import readable
+from ironkv.state.types.values import Value, type_name
 from ironkv.state.types.zsets import SortedSet
 
 Scores = dict[bytes, float]
@@ -54,7 +56,8 @@ class CombineOptions(NamedTuple):
 class WeightedInput(NamedTuple):
     """A sorted set, a plain set or a missing key, and its weight."""
 
-    value: SortedSet | Set | None
+    value: Value | None
+    """It may be packed (`Database.find_operand`)."""
     weight: float
     counts: bool
     """Whether each member scores 1, for AGGREGATE COUNT."""
@@ -63,14 +66,19 @@ class WeightedInput(NamedTuple):
     def size(self) -> int:
         return 0 if self.value is None else len(self.value)
 
+    def unpacked(self) -> WeightedInput:
+        return WeightedInput(readable(self.value), self.weight, self.counts)
+
     def scored(self) -> Iterable[tuple[bytes, float]]:
         """Return the members with their scores, before the weight is applied."""
-        if isinstance(self.value, SortedSet):
-            scored = self.value.by_position()
+        value = readable(self.value)
+        if isinstance(value, SortedSet):
+            scored = value.by_position()
             return ((member, 1.0) for member, _ in scored) if self.counts else scored
-        return () if self.value is None else zip(self.value, repeat(1.0))
+        return () if value is None else zip(value, repeat(1.0))
 
     def score(self, member: bytes) -> float | None:
+        """Return the score of a member, or None. The input must be `unpacked`."""
         if isinstance(self.value, SortedSet):
             score = self.value.score(member)
             return 1.0 if self.counts and score is not None else score
@@ -156,9 +164,9 @@ def _gather(
     return [WeightedInput(*pair, counts) for pair in zip(values, options.weights, strict=True)], options
 
 
-def _set_at(db: Database, key: bytes) -> Any:
-    value = db.find(key)
-    if value is None or type(value) in (SortedSet, Set):
+def _set_at(db: Database, key: bytes) -> Value | None:
+    value = db.find_operand(key)
+    if value is None or type_name(value) in (b"zset", b"set"):
         return value
     raise WrongType
 
@@ -184,23 +192,21 @@ def _union(sources: list[WeightedInput], aggregate: Aggregate) -> Scores:
 
 def _inter(sources: list[WeightedInput], aggregate: Aggregate) -> Scores:
     smallest, *others = sorted(sources, key=lambda source: source.size)
-    found: Scores = {}
-    for member, score in smallest.scored():
-        total = _weighted(score, smallest.weight)
-        for other in others:
-            further = other.score(member)
-            if further is None:
-                break
-            total = aggregate(total, further * other.weight)
-        else:
-            found[member] = total
-    return found
+    totals: Iterable[tuple[bytes, float]]
+    totals = ((member, _weighted(score, smallest.weight)) for member, score in smallest.scored())
+    for other in map(WeightedInput.unpacked, others):
+        totals = [
+            (member, aggregate(total, further * other.weight))
+            for member, total in totals
+            if (further := other.score(member)) is not None
+        ]
+    return dict(totals)
 
 
 def _diff(sources: list[WeightedInput], aggregate: Aggregate) -> Scores:
     first, *others = sources
     found: Scores = dict(first.scored())
-    for other in others:
+    for other in map(WeightedInput.unpacked, others):
         if other.size > len(found):
             found = {member: score for member, score in found.items() if other.score(member) is None}
         else:
@@ -286,16 +292,8 @@ def zintercard(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the size of the intersection: ZINTERCARD numkeys key [key ...] [LIMIT limit]."""
     sources, options = _gather(db, args, 1, LIMITING)
     smallest, *others = sorted(sources, key=lambda source: source.size)
-    count = 0
     members = map(itemgetter(0), smallest.scored())
-    while common := [*islice(members, 256)]:  # in chunks, because LIMIT may stop the loop early
-        for other in others:
-            assert other.value is not None, "it is not smaller than the first"
-            common = [*filter(other.value.__contains__, common)]
-        count += len(common)
-        if 0 < options.limit <= count:
-            return options.limit
-    return count
+    return count_kept(members, [other.value for other in others], options.limit)
 
 
 @command(
