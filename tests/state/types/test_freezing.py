@@ -85,7 +85,7 @@ def test_a_value_is_frozen_when_it_is_new_and_then_only_beyond_the_budget() -> N
 @pytest.mark.parametrize("line", ["EXPIRE k 100", "PERSIST k", "SET k v NX"])
 def test_commands_on_the_key_alone_do_not_thaw(line: str) -> None:
     keyspace = applied(line, machine=frozen(fill("RPUSH"))).keyspace
-    for each in ("EXISTS k", "TTL k", "TYPE k"):
+    for each in ("EXISTS k", "TTL k", "TYPE k", "MGET k k"):
         read(keyspace, each)
     assert not structures(keyspace)
 
