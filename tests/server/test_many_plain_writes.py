@@ -10,6 +10,7 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.features.memory import machine_memory
 from ironkv.server import admission
+from ironkv.state.commands.costs import write_meter
 from ironkv.state.commands.costs.model import UNPACKED_BYTES
 from ironkv.state.commands.costs.write_meter import WriteMeter
 from ironkv.state.commands.scripting import redis_call
@@ -123,6 +124,22 @@ def test_values_that_are_packed_again_need_none(
     node: VirtualNode, monkeypatch: pytest.MonkeyPatch, way: str
 ) -> None:
     assert change_full_hashes(node, monkeypatch, way, "HSET f0") == HASHES
+
+
+def test_strings_that_lose_their_compression_need_room(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A hash whose fields have TTLs is never frozen, so each of these grows from some bytes to 160 kB."""
+    monkeypatch.setattr(write_meter, "HELD_FREE", 0)
+    client = node.client()
+    client.ask("CONFIG SET limits.max_write_work_ms 0")
+    client.ask(*(f"HSET {number} page {'x' * 160_000}" for number in range(4)))
+    client.ask("MEMORY PURGE")
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 4 * UNPACKED_BYTES + 50_000)
+    node.server.admission.forget()
+    requests = [f"HEXPIRE {number} 100 FIELDS 1 page" for number in range(4)]
+    assert "OOM" in client.ask("MULTI", *requests, "EXEC")[-1]
+    assert client.ask("MULTI", *requests[:2], "EXEC")[-1] == [[1], [1]]
 
 
 def test_pipeline_waits_instead_of_a_trial(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
