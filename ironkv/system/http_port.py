@@ -2,12 +2,14 @@
 
 Anybody who reaches the port can send requests, because the probes need no token. By itself, aiohttp accepts
 any number of connections, buffers megabytes of pipelined requests for each, and copies a malformed request
-into the log, even if the malformed line is the header with the token. So this port has three rules:
+into the log, even if the malformed line is the header with the token. So this port has four rules:
 
 - It keeps at most `CONNECTIONS_MAX` connections, and closes an old one to accept another.
 - It takes at most `INPUT_MAX` bytes from a connection. Long before that, it tells the client to reconnect.
   Only a request that has passed the access control may send more (`allow_body`).
 - The log shows only the type and the place of an error, at a limited rate.
+- Nothing outlives its connection. aiohttp leaves a failed or unanswered request in a reference cycle, for
+  example through the traceback of its error. A node never frees an old cycle, so the port breaks these.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ import traceback
 from collections.abc import Callable
 from typing import Any, Final, cast
 
-from aiohttp import web
+from aiohttp import StreamReader, web
 from aiohttp.http import HttpProcessingError
 from aiohttp.typedefs import Handler
 
@@ -68,11 +70,14 @@ class _HttpConnection(web.RequestHandler):
         """Closes a connection that sends no request: it would count against the limit forever."""
         self.is_asking = False
         """Whether a request is in progress."""
+        self._body: StreamReader | None = None
+        """Body of the request that was last answered. aiohttp reads the body to its end."""
 
     def data_received(self, data: bytes) -> None:
         room = self._input_max - self.received
         self.received += min(len(data), room)
         super().data_received(data[:room])
+        self._drop_tracebacks()
         if len(data) > room and not self._excess and self.transport is not None:
             self._excess = data[room:]
             self.transport.pause_reading()
@@ -89,6 +94,42 @@ class _HttpConnection(web.RequestHandler):
         if self._excess and self.transport is not None:
             self.transport.resume_reading()
 
+    async def start(self) -> None:
+        try:
+            await super().start()
+        finally:
+            self._messages.clear()  # the body of an unanswered request refers to this connection
+
+    async def finish_response(
+        self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
+    ) -> tuple[web.StreamResponse, bool]:
+        if self.transport is not None:
+            self._body = request.content
+        if isinstance(resp, web.HTTPException):
+            resp.__traceback__ = None
+        try:
+            return await super().finish_response(request, resp, start_time)
+        finally:
+            self._drop_tracebacks()  # the requests behind an `Upgrade` header are only parsed now
+            match = cast(web.Request, request)._match_info
+            if match is not None and match.http_exception is not None:
+                # The route of a 404 or 405 refers to itself, and an unsent response to the request.
+                vars(match.route).clear()
+                resp._req = None
+
+    def handle_error(self, *args: Any, **options: Any) -> web.StreamResponse:
+        try:
+            return super().handle_error(*args, **options)
+        except ConnectionError:  # a part of the response is already sent
+            self._abort()
+            return web.Response(status=500)
+
+    def _drop_tracebacks(self) -> None:
+        """Drop the tracebacks of the parser's errors, which wait among the requests."""
+        for message, _ in self._messages:
+            if error := getattr(message, "exc", None):
+                error.__traceback__ = None
+
     def log_exception(self, *args: Any, **options: Any) -> None:
         """Log an error without its text, which may quote the request."""
         error = options.get("exc_info")
@@ -100,10 +141,15 @@ class _HttpConnection(web.RequestHandler):
         else:
             text = "an HTTP request has failed"
         self._failures.add("HTTP requests", text)
+        if isinstance(error, BaseException):
+            error.__traceback__ = None
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self.first_request_timer.cancel()
         super().connection_lost(exc)
+        if self._body is not None:
+            self._body.feed_eof()  # aiohttp would wait 10 s for the rest, and keep the request that long
+            self._body = None
 
     def _abort(self) -> None:
         if self.transport is not None:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import logging
 import os
 import socket
 from collections.abc import AsyncIterator
 
 import pytest
+import uvloop
 from aiohttp import ClientSession, web
 
 from ironkv.system import http_port
@@ -31,7 +33,12 @@ async def serving() -> AsyncIterator[int]:
         http_port.allow_body(request, 4 << 20)
         return await echo(request.clone(client_max_size=4 << 20))
 
+    async def slow(request: web.Request) -> web.Response:
+        await asyncio.sleep(0.1)
+        return web.Response()
+
     application = web.Application(client_max_size=64 << 10)
+    application.add_routes([web.get("/slow", slow)])
     application.add_routes([web.route("*", "/", echo), web.get("/fail", fail), web.post("/trust", trust)])
     sock = socket.create_server(("127.0.0.1", 0))
     port = GuardedHttpPort(application)
@@ -74,6 +81,56 @@ def test_bad_requests_are_logged_once_and_not_quoted(
     assert "hunter2" not in caplog.text
     (record,) = [each for each in caplog.records if each.name != "asyncio"]
     assert line in record.getMessage()
+
+
+@pytest.mark.parametrize("waits_s", [0.0, 0.2])
+@pytest.mark.parametrize(
+    "chunks",
+    [
+        [b"\x01"],
+        [b"GET / HTTP/1.1\r\nHost x\r\n\r\n"],
+        [b"GET http://[ HTTP/1.1\r\nHost: x\r\n\r\n"],
+        [b"GET /none HTTP/1.1\r\nHost: x\r\n\r\n"],
+        [b"GET /fail HTTP/1.1\r\nHost: x\r\n\r\n"],
+        [b"POST /slow HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n"],
+        [b"GET /slow HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n"],
+        [b"GET /slow HTTP/1.1\r\nHost: x\r\nExpect: x\r\n\r\n"],
+        [b"GET /none HTTP/1.1\r\nHost: x\r\nExpect: x\r\n\r\n"],
+        [b"GET /fail HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\n\r\n"],
+        [b"GET /slow HTTP/1.1\r\nHost: x\r\n\r\n", b"\x01"],
+        [b"GET /slow HTTP/1.1\r\nHost: x\r\n\r\nPUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n"],
+        [b"GET /none HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\n\r\n"],
+        [b"GET /slow HTTP/1.1\r\nHost: x\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n\x01"],
+        [b"GET /slow HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n", b"x\r\n"],
+        [b"GET /none HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n", b"x\r\n"],
+    ],
+)
+def test_nothing_of_a_bad_request_outlives_its_connection(chunks: list[bytes], waits_s: float) -> None:
+    """A node never frees an old reference cycle, and a stranger decides how old a request becomes."""
+
+    def remains() -> int:
+        return sum(type(each).__name__ in ("_HttpConnection", "SystemRoute") for each in gc.get_objects())
+
+    async def run() -> None:
+        async with serving() as port:
+            before = remains()
+            _, writer = await asyncio.open_connection("127.0.0.1", port)
+            for chunk in chunks:
+                writer.write(chunk)
+                await asyncio.sleep(0.02)
+            await asyncio.sleep(waits_s)
+            writer.close()
+            for _ in range(25):
+                await asyncio.sleep(0.2)
+                if remains() == before:
+                    return
+            pytest.fail("the connection or its route is still in memory")
+
+    gc.disable()
+    try:
+        uvloop.run(run())
+    finally:
+        gc.enable()
 
 
 def test_endless_pipeline_is_cut_off() -> None:
