@@ -111,6 +111,17 @@ def test_stranger_who_waits_for_the_end_of_a_pause_holds_little(cluster: Cluster
     assert flood(client, b"x\n") < LIMIT
 
 
+@pytest.mark.parametrize("place", ["node", "proxy"])
+def test_inline_request_of_a_stranger_has_at_most_ten_arguments(cluster: Cluster, place: str) -> None:
+    """A line of 63 kB has 21,000 short words, which take 1 MB for as long as the request waits."""
+    client = cluster.leader().client() if place == "node" else VirtualProxy(cluster).client()
+    cluster.advance(200)
+    assert cluster.leader().client().ask("AUTH secret", "CLIENT PAUSE 60000") == [b"OK", b"OK"]
+    client.raw(b"HELLO" + b" aa" * 21_000 + b"\r\n")
+    cluster.advance(200)
+    assert client.take() == ["-ERR Protocol error: unauthenticated multibulk length"]
+
+
 def test_long_pipeline_without_a_login_is_answered_if_the_client_reads(cluster: Cluster) -> None:
     client = cluster.leader().client()
     client.send(*["PING"] * 1_000, "AUTH secret", "PING").half_close()
