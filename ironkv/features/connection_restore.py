@@ -24,6 +24,7 @@ request, the node tries the permissions of each former user.
 from __future__ import annotations
 
 from collections import deque
+from itertools import islice
 from typing import Final
 
 from ironkv.errors import CommandError, ReplyError
@@ -85,6 +86,19 @@ class Restoring(State):
         self.former_users: list[Args] = []
         """AUTH requests of the users as whom the client was logged in earlier."""
 
+    def parse(self, *, is_logged_in: bool) -> bool:
+        """Parse further requests, and return whether there are any. Raises CommandError.
+
+        Before the login, only one small request is parsed, as on the connection itself. A stranger's pieces
+        of 64 kB could otherwise take 1 MB, which `maxmemory-clients` does not count.
+        """
+        self.parser.strict = not is_logged_in
+        try:
+            self.requests += islice(iter(self.parser.next, None), None if is_logged_in else 1)
+        except ProtocolError:
+            raise CommandError(_INVALID) from None
+        return bool(self.requests)
+
 
 class ConnectionRestore(Feature):
     """IRONKV RESTORE."""
@@ -139,7 +153,7 @@ class ConnectionRestore(Feature):
     def _continue(self, client: Client, restoring: Restoring, args: Args) -> bool:
         """Run the next requests. Return False if the client is suspended. Raises ReplyError."""
         for _ in range(PIECES_PER_TURN):
-            while restoring.requests:
+            while restoring.requests or restoring.parse(is_logged_in=client.authenticated):
                 if not self._run_one(client, restoring, restoring.requests[0]):
                     return False
                 restoring.requests.popleft()
@@ -153,10 +167,6 @@ class ConnectionRestore(Feature):
                 raise CommandError(_INVALID)
             restoring.next_piece += 1
             restoring.parser.feed(piece)
-            try:
-                restoring.requests += iter(restoring.parser.next, None)
-            except ProtocolError:
-                raise CommandError(_INVALID) from None
         client.suspend(restoring)
         self.group.scheduler.call_later(0, client.resume)
         return False

@@ -84,6 +84,23 @@ def test_a_stranger_cannot_make_it_allocate_memory(leader: VirtualNode) -> None:
     assert peak < 5_000_000
 
 
+@pytest.mark.parametrize(
+    "pieces", [[b"aa " * 5000] * 3 + [b"\n"], [b"*9999\r\n", *[b"$2\r\naa\r\n" * 2000] * 4], [b"aa\n" * 5000]]
+)
+def test_a_stranger_who_waits_holds_no_parsed_pieces(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, pieces: list[bytes]
+) -> None:
+    """All connections may be between two turns at the same time, and no limit counts this memory."""
+    monkeypatch.setattr(connection_restore, "PIECES_PER_TURN", len(pieces))
+    leader.client().ask("CONFIG SET requirepass other")
+    stranger = leader.client().connection
+    tracemalloc.start()
+    leader.server.loop.receive(stranger, [[b"IRONKV", b"RESTORE", *pieces]], 0)
+    held = tracemalloc.get_traced_memory()[0]
+    tracemalloc.stop()
+    assert held < 100_000
+
+
 @pytest.mark.parametrize("is_restored", [False, True])
 def test_other_clients_are_served_between_searches_of_the_log(leader: VirtualNode, is_restored: bool) -> None:
     client = leader.client()
