@@ -98,8 +98,7 @@ def test_a_write_runs_once_if_its_leader_is_lost_at_a_step(make_cluster: Maker) 
     assert leader.client().ask("SET other 1", "GET n") == [b"OK", b"2"]
     cluster.crash("node1")
     cluster.advance(3_000)
-    (reply,) = client.take()
-    assert reply.startswith("-UNKNOWN")
+    assert client.take() == [2]
     assert client.ask("GET n") == [b"2"]
 
 
