@@ -49,7 +49,8 @@ def test_nodes_verify_each_other_and_reload_certificates(tmp_path: Path) -> None
     settings = {**CALM, "http": {"enabled": True, "token": TOKEN, "tls": True}, "tls": pem}
     with Cluster(parent=tmp_path, settings=settings) as cluster:
         node = cluster.nodes[0]
-        assert ask(node, "/livez", old) == "ok"
+        # A node loads its HTTP server in the background, and the console does not wait for a slow peer.
+        assert [ask(each, "/livez", old) for each in cluster.nodes] == ["ok"] * 3
         told = json.loads(ask(node, "/api/cluster", old))
         assert [others.get("id") for others in told["others"].values()] == ["node2", "node3"]
         with pytest.raises(urllib.error.URLError, match="CERTIFICATE_VERIFY_FAILED"):
