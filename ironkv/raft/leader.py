@@ -541,7 +541,7 @@ class Leader:
         if target is None:
             target = self.best_successor(now)
         if target is None:
-            raise NoSuccessor("no follower is connected")
+            raise NoSuccessor("no follower has answered recently")
         if target not in self.followers:
             raise NoSuccessor("no such follower")
         if target not in self._members.current.voters:
