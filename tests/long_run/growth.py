@@ -6,6 +6,10 @@ leak shows with six tenths of what it adds in a quarter. A leader has more conne
 only samples with the same role are compared. The exception is a node's memory. Its caches, such as the
 thawed collections, take minutes to fill, and a node may have one role only while they are full.
 
+A node keeps up to 64 MB of freed memory before it returns any to the system, so each slot move can raise its
+resident memory by a step. The resident memory may therefore grow by that much, but the allocated memory, in
+which a leak shows, may not.
+
 For a program that is killed now and then, the rule finds only growth that survives a restart. The others show
 leaks of the process itself, so `Trend.processes` says which kind a program is.
 """
@@ -16,6 +20,7 @@ from collections import defaultdict
 from statistics import median, quantiles
 from typing import Final, NamedTuple
 
+from ironkv.state.commands.admin.process_memory import WORTH_RETURNING
 from tests.long_run.recording import FAULTS_BEGIN, FAULTS_END, Recording
 
 MB: Final = 1 << 20
@@ -44,6 +49,8 @@ class Trend(NamedTuple):
 
     @property
     def is_growth(self) -> bool:
+        if self.measure == "memory" and self.role != "proxy":
+            return self.after - self.before > WORTH_RETURNING
         if self.measure.endswith("memory") and self.processes > 1:
             return self.after - self.before > KILLED_MEMORY_TOLERANCE
         return self.after - self.before > TOLERANCES[self.measure]

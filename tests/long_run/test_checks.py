@@ -198,15 +198,15 @@ def recording_of_an_hour(leak_per_hour: int) -> Recording:
         leads = at_s > 2700 and at_s % 30 != 0
         memory = 60 * MB + 20 * MB * (at_s % 150 == 0) + leak_per_hour * at_s // 3600
         node = {"pid": 1, "role": "leader" if leads else "follower", "files": 40 + 10 * leads}
-        programs = {"node1": {**node, "memory": memory, "disk": at_s % 60 * MB}}
+        programs = {"node1": {**node, "memory": memory, "allocated_memory": memory, "disk": at_s % 60 * MB}}
         samples.append({"at": at_s, "programs": programs, "times_ms": [2.0]})
     return Recording(events, samples)
 
 
-@pytest.mark.parametrize(("leak_per_hour", "growing"), [(0, []), (50 * MB, ["memory"])])
+@pytest.mark.parametrize(("leak_per_hour", "growing"), [(0, []), (50 * MB, ["allocated_memory"])])
 def test_growth_is_told_from_cycles_and_roles(leak_per_hour: int, growing: list[str]) -> None:
     trends = growth.trends(recording_of_an_hour(leak_per_hour))
-    assert len(trends) == 3
+    assert len(trends) == 4
     assert [trend.measure for trend in trends if trend.is_growth] == growing
 
 
@@ -216,7 +216,8 @@ def test_a_cycle_of_memory_is_no_growth_if_the_node_leads_at_its_top() -> None:
         filled = sample["at"] % 900 / 900
         leads = sample["at"] < 2700 and filled > 0.3
         role = "leader" if leads else "follower"
-        sample["programs"] = {"node1": {"pid": 1, "role": role, "memory": int((52 + 6 * filled) * MB)}}
+        memory = int((52 + 6 * filled) * MB)
+        sample["programs"] = {"node1": {"pid": 1, "role": role, "allocated_memory": memory}}
     assert [trend.is_growth for trend in growth.trends(recording)] == [False]
 
 
@@ -226,9 +227,21 @@ def test_a_cache_that_fills_after_a_restart_is_no_growth() -> None:
     for sample in recording.samples:
         is_filling = 1800 <= sample["at"] < 2100
         role = "leader" if is_filling or sample["at"] > 3000 else "follower"
-        node = {"pid": 1 + (sample["at"] > 2500), "role": role, "memory": (90 if is_filling else 120) * MB}
+        memory = (90 if is_filling else 120) * MB
+        node = {"pid": 1 + (sample["at"] > 2500), "role": role, "allocated_memory": memory}
         sample["programs"] = {"node1": node}
     assert not any(trend.is_growth for trend in growth.trends(recording))
+
+
+@pytest.mark.parametrize(
+    ("role", "step_mb", "is_growth"), [("leader", 10, False), ("leader", 100, True), ("proxy", 10, True)]
+)
+def test_only_a_node_may_keep_freed_memory(role: str, step_mb: int, is_growth: bool) -> None:
+    recording = recording_of_an_hour(0)
+    for sample in recording.samples:
+        memory = (140 + step_mb * (sample["at"] >= 2700)) * MB
+        sample["programs"] = {"program": {"pid": 1, "role": role, "memory": memory}}
+    assert [trend.is_growth for trend in growth.trends(recording)] == [is_growth]
 
 
 def test_the_plot_has_a_line_for_each_measure() -> None:
