@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from itertools import filterfalse, islice
+from typing import Final
 
 from ironkv.errors import CommandError, CommandSyntaxError, WrongType
 from ironkv.resp.replies import Members, Reply
@@ -11,9 +12,12 @@ from ironkv.state.commands.arguments import INT64_MAX, integer_between
 from ironkv.state.commands.deletion import delete
 from ironkv.state.commands.table import ALL_KEYS, Args, Route, command
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.types.packing import ELEMENTS_MAX, readable
+from ironkv.state.types.packing import readable
 from ironkv.state.types.sets import INTSET, LISTPACK, Set
 from ironkv.state.types.values import Value, type_name, unshared
+
+COUNTED_AT_ONCE: Final = 1024
+"""Members that `count_kept` looks up together. Each such chunk unpacks the packed operands again."""
 
 Sets = list[Value | None]
 """One entry per key; None if the key does not exist. A set may be packed (`Database.find_operand`)."""
@@ -35,7 +39,7 @@ def count_kept(
     """Count the members that all `others` have, or with `filterfalse` that none has. `limit` may be 0."""
     count = 0
     left = iter(members)
-    while kept := [*islice(left, ELEMENTS_MAX)]:  # in chunks, because the limit may stop the loop early
+    while kept := [*islice(left, COUNTED_AT_ONCE)]:  # in chunks, because the limit may stop the loop early
         for other in others:
             kept = [*keep(readable(other).__contains__, kept)]
         count += len(kept)
