@@ -38,6 +38,8 @@ LEFT_OUT = """\
 This short run leaves out the slower tests and most tests of the optional modules: --extended runs those.
 ./tools/test --all runs both parts, and adds the slowest tests and the system tests with real processes."""
 WHOLE_SUITE = (*IN_PARALLEL, "--tiers=logic,lint,smoke,system", "-m", "not nightly")
+ALONE = "tests/long_run/test_short_run.py"
+"""Tests that `--all` runs last. Their nodes have ten times the usual share of the CPU, and starve others."""
 LIVE_REDIS = {"IRONKV_LIVE_REDIS": "1"}
 """Environment in which the tests of commands ask a real Redis instead of its recorded answers."""
 QUICK = (
@@ -191,7 +193,10 @@ def main(words: list[str]) -> int:
         case ["--extended"]:
             statuses = [runner.run([*PYTEST, *EXTENDED])]
         case ["--all"]:
-            statuses = [runner.run([*PYTEST, *WHOLE_SUITE], LIVE_REDIS)]
+            statuses = [
+                runner.run([*PYTEST, *WHOLE_SUITE, f"--ignore={ALONE}"], LIVE_REDIS),
+                runner.run([*PYTEST, ALONE]),
+            ]
         case ["--coverage", *rest]:
             statuses = [measure_coverage(runner, rest)]
         case ["--campaigns"]:
