@@ -8,6 +8,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from functools import partial
 from random import Random
 from typing import Any, Final, NamedTuple
 
@@ -163,12 +164,19 @@ class JobQueue:
         """Let a backlog grow while the workers are down, let it drain, and then go on with single jobs.
 
         A long script takes `maintenance`, because together with a slow or absent node it may cause errors.
+        So does the start of the workers: BullMQ fetches 40 jobs one by one before it starts the first, and on
+        slow disks the first locks expire meanwhile.
         """
         library = self._library
         hurry_at = time.monotonic() + 0.9 * duration_s if library.is_slow else math.inf
         with self._producer() as producer:
             self._grow(producer, self._backlog, over)
-            with self._running_workers(min(library.workers, 3 + self._backlog // 1_000)):
+            with contextlib.ExitStack() as workers:
+                with maintenance:
+                    first_job = partial(self.has_done, self.ledger.done + min(1, len(self.ledger.waiting)))
+                    count = min(library.workers, 3 + self._backlog // 1_000)
+                    workers.enter_context(self._running_workers(count))
+                    wait_for(first_job, f"{self.name} finishes a job", LIMIT_S, 0.2)
                 self._drain(hurry_at)
             if left := len(self.ledger.waiting):
                 with maintenance:
