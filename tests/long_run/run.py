@@ -27,7 +27,7 @@ from tests.long_run.checked_run import CheckedRun, wait_until_archived
 from tests.long_run.clients import LIMIT_S, Connections
 from tests.long_run.clocks import Clocks
 from tests.long_run.deployment import PASSWORD, USER, Deployment, settings_for_faults
-from tests.long_run.faults import Faults
+from tests.long_run.faults import FIREWALL_IDLE_S, Faults
 from tests.long_run.host_names import named_hosts
 from tests.long_run.operations import MARKERS_DB, Operations
 from tests.long_run.recording import DETAIL, FAULTS_BEGIN, FAULTS_END, MONTH_BEGINS, NOTE, Recorder
@@ -183,7 +183,10 @@ class ShardedRun(UpgradedRun):
         options: argparse.Namespace,
         cut_short: threading.Event,
     ) -> None:
-        settings = settings_for_faults(60 * options.outage_minutes)
+        # A node keeps a connection that a firewall has forgotten until its next probe. With the default of
+        # 300 s, two such faults would fill most of a quarter of the run, and look like a leak of files.
+        server = {"tcp_keepalive": 2 * FIREWALL_IDLE_S}
+        settings: Sections = {**settings_for_faults(60 * options.outage_minutes), "server": server}
         network, servers = stack.enter_context(named_hosts(recorder.directory))
         deployment = Deployment(
             stack, recorder, settings, network, is_sharded=True, container_mb=MEMORY_MB, name_servers=servers
