@@ -676,6 +676,23 @@ def test_restoring_subscriptions_may_take_longer_than_any_timeout(
     assert app.take() == [[b"message", b"task-11", b"after"]]
 
 
+def test_a_refusal_does_not_count_against_a_restoration_that_has_continued(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app = VirtualProxy(cluster, failover_timeout_s=2.0).client()
+    app.ask("HELLO 3", " ".join(["SUBSCRIBE", *CHANNELS]))
+    slow_down_subscribing(cluster, monkeypatch, 0.4)
+    successor = cluster.nodes["node3"]
+    gate = make_busy(successor)
+    cluster.elect("node3")
+    cluster.advance(200)
+    app.send("INCR n")
+    cluster.advance(500)
+    successor.server.clients.open_gate(gate)
+    cluster.advance(6_000)
+    assert app.take() == [1]
+
+
 def test_a_first_subscription_may_take_longer_than_the_timeout(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
