@@ -14,6 +14,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from ironkv.state.commands.sets.set_operations import COUNTED_AT_ONCE
 from ironkv.state.types.sets import Set
 from tests.profiles import chosen
 from tests.state.commands.differential import answers_agree
@@ -34,6 +35,18 @@ EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "250"))
 @given(sequence=sequences(sets.COMMANDS), proto=st.sampled_from([2, 3]))
 def test_random_commands_reply_as_in_redis(oracle: Oracle, sequence: list[Args], proto: int) -> None:
     answers_agree(oracle, sequence, proto)
+
+
+@pytest.mark.parametrize("command", ["SINTERCARD", "ZINTERCARD", "SDIFFCARD"])
+def test_members_are_counted_across_chunks(command: str) -> None:
+    half = 2 * COUNTED_AT_ONCE + 1
+    members = [b"member%d" % number for number in range(3 * half)]
+    local = Local(now_ms=0)
+    local.reply([b"SADD", b"a", *members[: 2 * half]])
+    local.reply([b"SADD", b"b", *members[half:]])
+    assert local.do(f"{command} 2 a b") == half
+    for limit in (1, COUNTED_AT_ONCE, COUNTED_AT_ONCE + 1, half, half + 1):
+        assert local.do(f"{command} 2 a b LIMIT {limit}") == min(limit, half)
 
 
 changes = st.lists(
