@@ -38,7 +38,10 @@ class DataSet(NamedTuple):
     items: int = 1
     """Items that a request adds."""
     is_typical: bool = True
-    """Whether it counts for the mean. A compressed collection does not, because its contents decide."""
+    """Whether it counts for the mean and the published table.
+
+    A compressed collection does not, because its contents decide.
+    """
 
     def load(self, numbers: range) -> list[Chunk]:
         """Return the requests with these numbers, in pipelines."""
@@ -69,13 +72,13 @@ DATA_SETS: Final = {
         50_000, lambda i: ("ZADD", f"rl:{i}", *_pairs(20, lambda f: (i + f, f"m{i}-{f}")))
     ),
     "list of 20": DataSet(50_000, lambda i: ("RPUSH", f"q:{i}", *(f"item-{i}-{f}" for f in range(20)))),
-    "set of 300 integers": DataSet(2_000, lambda i: ("SADD", f"tags:{i}", *_ids(i, 300)), is_typical=False),
-    "list of 500 integers": DataSet(2_000, lambda i: ("RPUSH", f"q:{i}", *_ids(i, 500)), is_typical=False),
+    "set of 300 integers": DataSet(10_000, lambda i: ("SADD", f"tags:{i}", *_ids(i, 300)), is_typical=False),
+    "list of 500 integers": DataSet(10_000, lambda i: ("RPUSH", f"q:{i}", *_ids(i, 500)), is_typical=False),
     "hash of 200 fields": DataSet(
-        2_000, lambda i: ("HSET", f"h:{i}", *_pairs(200, lambda f: (f"f{f}", i + f))), is_typical=False
+        10_000, lambda i: ("HSET", f"h:{i}", *_pairs(200, lambda f: (f"f{f}", i + f))), is_typical=False
     ),
     "sorted set of 100": DataSet(
-        4_000, lambda i: ("ZADD", f"z:{i}", *_pairs(100, lambda f: (i + f, f"m{i}-{f}"))), is_typical=False
+        10_000, lambda i: ("ZADD", f"z:{i}", *_pairs(100, lambda f: (i + f, f"m{i}-{f}"))), is_typical=False
     ),
     "member of a large sorted set": DataSet(
         5_000, lambda i: ("ZADD", "board", *_pairs(100, lambda f: (i * 100 + f, f"player:{i}-{f}"))), 100
@@ -139,13 +142,16 @@ def measure(
     return found
 
 
+def typical(found: dict[str, Sizes]) -> dict[str, Sizes]:
+    """Return the results of the typical data sets."""
+    return {name: sizes for name, sizes in found.items() if DATA_SETS[name].is_typical}
+
+
 def goals(found: dict[str, Sizes]) -> list[tuple[Goal, float]]:
     """Return the goal with its value; none unless all data sets were measured."""
     if found.keys() != DATA_SETS.keys():
         return []
-    return [
-        (MEAN, geometric_mean(sizes.ratio for name, sizes in found.items() if DATA_SETS[name].is_typical))
-    ]
+    return [(MEAN, geometric_mean(sizes.ratio for sizes in typical(found).values()))]
 
 
 def answers(found: dict[str, Sizes]) -> tuple[list[str], list[list[str]]]:

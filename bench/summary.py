@@ -135,7 +135,7 @@ def blocks(report: Report) -> dict[str, str]:
         texts["short_connections"] = f"{_table(*short)}\n\n{without_redis}{ranges}"
         texts["reconnections"] = f"{_table(*reconnections)}\n\n{without_redis}{ranges}"
     if report.memory:
-        texts["memory"] = f"{_table(*data_sets.answers(report.memory))}\n\n{once}"
+        texts["memory"] = f"{_table(*data_sets.answers(data_sets.typical(report.memory)))}\n\n{once}"
     if report.pauses is not None:
         texts["pauses"] = f"{_table(*pauses.answers(report.pauses))}\n\n{once}"
     if report.failover is not None:

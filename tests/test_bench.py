@@ -124,6 +124,7 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     assert "| RQ, one worker | 12.0 to 13.0 ms | 2.60 ms | 16.0 |" in pages[1]
     assert all("carries 100 to 120 Celery jobs a second.** Redis carries 500." in page for page in pages[:2])
     assert "| through the proxy | 0.5 ms | 0.6 ms | 1.5 s |" in pages[1]
+    assert pages[1].count("| set of 300 integers |") == 1
     assert "| 94 kB | 8.0 ms | 0.6 ms | 2.0 ms |" in pages[3]
     assert "| job queues | 5 to 10 | 0.9 to 1.2 |" in pages[2]
     assert {found[2] for page in pages for found in summary.BLOCK.finditer(page)} == {*summary.blocks(report)}
