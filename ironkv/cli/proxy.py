@@ -80,8 +80,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=arguments.seconds,
         default=10.0,
         metavar="SECONDS",
-        help="how long a request waits for a leader that the proxy cannot reach. While the cluster has no "
-        "leader, requests wait without a limit (default: 10)",
+        help="how long a request waits for a leader that the proxy cannot reach. In an outage of the "
+        "cluster, requests wait without a limit (default: 10)",
     )
     parser.add_argument(
         "--ordered",

@@ -5,6 +5,7 @@ that it concerns wait. CLIENT PAUSE delays either all requests or only writes. I
 
 - during a leadership transfer, as they do during Redis's FAILOVER;
 - while a leader with a full disk looks for a successor;
+- while the leader cannot commit (`features.outages`);
 - until a new leader has applied the log entries of earlier terms;
 - while a new cluster raises its *feature level*, the number that says which commands all members support.
 """

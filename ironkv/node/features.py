@@ -54,7 +54,7 @@ from ironkv.features.limits.timeouts import Timeouts
 from ironkv.features.memory.memory import NodeMemory
 from ironkv.features.monitor import Monitors
 from ironkv.features.notifications import Notifications
-from ironkv.features.outages import Outages
+from ironkv.features.outages import Outages, PausedForCommit
 from ironkv.features.pause import (
     AllPaused,
     Pause,
@@ -107,6 +107,7 @@ GATES: Final = (
     WritesPaused,  # waits
     PausedForTransfer,  # waits
     PausedForOldEntries,  # waits
+    PausedForCommit,  # waits
     TrackedClient,  # records the keys of reads
     NoTouch,  # hides reads from eviction
 )

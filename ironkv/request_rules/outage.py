@@ -1,22 +1,38 @@
-"""Outages: while there is no leader, a request waits for as long as its client stays connected.
+"""Outages: while no write can commit, a request waits for as long as its client stays connected.
 
-A proxy, or a node that forwards writes, has nothing better to offer. An error makes the workers of Celery and
-RQ exit. A closed connection makes the client's library repeat a whole pipeline, of which some writes may have
-run. So the request waits, as it would at a frozen Redis, and the client's own timeout decides.
+An *outage* is a time in which writes wait and none commits. The cluster may have no leader. Or it has one,
+but the disks of a majority hang, or a follower must catch up before it can store the next entry. Only the
+leader can see the latter cases, so it measures its *commit wait*, the time since its last commit while an
+entry waits. It tells the followers in a message, and the proxies in its answers to their polls.
+
+A proxy, or a node that forwards writes, has nothing better to offer than to wait. An error makes the workers
+of Celery and RQ exit. A closed connection makes the client's library repeat a whole pipeline, of which some
+writes may have run. So the request waits, as it would at a frozen Redis, and the client's timeout decides.
+
+A client that times out hangs up, and its library often sends the request again on a new connection. If the
+first copy kept waiting, all copies would run after the outage, and each copy of a pop would take a job. So
+new writes are *held* where they can still be dropped, and are dropped if their client hangs up:
+
+    no commit for       what happens                                            where
+    ----------------    ----------------------------------------------------    -----------------------
+    `HOLD_S`, 1 s       New writes are held: the proxy and a follower do not    `Dispatcher.holds`,
+                        send them, and the leader does not log them.            `Forwarder`, `Outages`
+    `FAILOVER_S`, 3 s   The connection of a client that has hung up is          `ProxyClient.on_tick`,
+                        closed, with all its unanswered requests.               `Outages`
+
+A write that a leader has already accepted may still take effect, but it is not sent again. TCP does not
+distinguish a hang-up from a half-close, after which a client such as `nc` still reads replies. That is why an
+ordinary failover does not count as an outage. Neither does a long script or CLIENT PAUSE, because no entry
+waits for its commit then.
 
 The *failover timeout* is for a different case: the cluster has a leader, but this process cannot get the
 request served, for example because of a firewall or a full disk. The client should then learn the cause, and
-try elsewhere. So that timeout runs only while this process, or a node that it reaches, names a leader:
+try elsewhere. So that timeout runs only while this process, or a node that it reaches, names a leader, and
+not for a held write:
 
     time                     0 s    5 s           65 s              75 s
     a leader is named        ───────┤             ├─────────────────────────▶
     the request's timeout       ├───┘             ├─────────────────┤ error, unless it is served by now
-
-A client that times out hangs up, and its library often sends the request again on a new connection. If the
-first copy kept waiting, all copies would run after the outage. So the connection of a client that has hung up
-in an outage is closed, with all its unanswered requests. A request that a leader has already received may
-still take effect, but it is not sent again. TCP does not distinguish a hang-up from a half-close, after which
-a client such as `nc` still reads replies. That is why an ordinary failover does not count as an outage.
 
 Decision 32 in docs/decisions gives the reasons.
 """
@@ -27,18 +43,57 @@ from typing import Final
 
 from ironkv.state.commands.table import Command
 
+HOLD_S: Final = 1.0
+"""Commit wait in seconds from which new writes are held. Earlier writes run even if their clients leave."""
 FAILOVER_S: Final = 3.0
-"""Seconds without a leader after which a failover counts as an outage.
+"""Seconds without a leader or without a commit after which a failover counts as an outage.
 
 A dead or frozen leader is usually replaced within 0.6 s, and within 2 s with an election timeout of 1 s. A
-failover on slow disks takes longer, and deliberately counts as an outage: clients time out and send their
-requests again whatever the cause, so the copies of those that have hung up must be dropped.
+disk that needs longer for one fsync deliberately causes an outage: clients time out and send their requests
+again whatever the cause, so the copies of those that have hung up must be dropped.
+"""
+READ_S: Final = 0.2
+"""Seconds after which a request counts as waiting for the end of an outage, although there is a leader.
+
+A leader that cannot commit still serves most reads, but not all. For example, the read of a key that has just
+expired needs a log entry. Only the time that a request takes shows which kind it is.
 """
 
 
 def is_for_operators(command: Command | None) -> bool:
     """Return whether `command` is administrative. In an outage, it gets an error and does not wait."""
     return command is not None and "admin" in command.flags
+
+
+class OutageClock:
+    """Time since one Raft group last served writes. Times are seconds of a clock that the owner chooses."""
+
+    def __init__(self) -> None:
+        self.commit_wait_s = 0.0
+        """Commit wait that a leader has last reported."""
+        self._reported_at_s = 0.0
+
+    def note_commit_wait(self, commit_wait_s: float, now_s: float) -> None:
+        """Record that there is a leader now, whose entries have waited this long without any commit."""
+        self.commit_wait_s = commit_wait_s
+        self._reported_at_s = now_s
+
+    def unserved_s(self, now_s: float) -> float:
+        """Return the last reported commit wait, plus the time without a leader since that report."""
+        return self.commit_wait_s + now_s - self._reported_at_s
+
+    @property
+    def holds_writes(self) -> bool:
+        """Whether new writes must be kept out of the log."""
+        return self.commit_wait_s >= HOLD_S
+
+    def is_outage(self, now_s: float, *, knows_leader: bool) -> bool:
+        """Return whether no write has been served for longer than an ordinary failover takes.
+
+        With `knows_leader`, only the leader's own report counts. A leader that is late with its next report
+        may just be running a long command.
+        """
+        return (self.commit_wait_s if knows_leader else self.unserved_s(now_s)) >= FAILOVER_S
 
 
 class FailoverTimer:
@@ -53,17 +108,13 @@ class FailoverTimer:
         self._started_at_s = 0.0
         """Time before which no waiting counts."""
 
-    @property
-    def has_seen_leader(self) -> bool:
-        return self._term > 0
-
     def begin_at(self, now_s: float) -> None:
         """Count the time without a leader from now, because the owner has only just learned of the group."""
         self._named_at_s = now_s
 
     def note_leader(self, term: int, now_s: float) -> None:
         """Record that a node names a leader of `term` now. Each new leader gets the whole timeout."""
-        if term != self._term or self.is_outage(now_s):
+        if term != self._term or self.is_leaderless(now_s):
             self.restart(now_s)
         self._term = term
         self._named_at_s = now_s
@@ -72,7 +123,7 @@ class FailoverTimer:
         """Let the timeout of all waiting requests begin anew."""
         self._started_at_s = now_s
 
-    def is_outage(self, now_s: float) -> bool:
+    def is_leaderless(self, now_s: float) -> bool:
         """Return whether no leader has been named for longer than an ordinary failover takes."""
         return now_s - self._named_at_s >= FAILOVER_S
 

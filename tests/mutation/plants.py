@@ -16,6 +16,7 @@ GROUPED: Final = ("tests/features/forwarding/test_grouped_transactions.py", WHOL
 WITHHELD: Final = ("tests/features/sessions/test_withheld_replies.py",)
 BEFORE_LOGIN: Final = ("tests/proxy/test_strangers.py",)
 OUTAGES: Final = ("tests/proxy/test_outages.py",)
+HELD_WRITES: Final = ("tests/proxy/test_held_writes.py",)
 SESSION_LIMITS: Final = ("tests/features/sessions/test_limits.py",)
 READS: Final = ("tests/replication/test_linearizable_reads.py", WHOLE, "tests/server/test_pipelines.py")
 WRITES: Final = (
@@ -76,7 +77,6 @@ MANY_WRITES: Final = ("tests/server/test_many_plain_writes.py",)
 LONG_STRINGS: Final = ("tests/server/test_long_strings.py",)
 SHORTCUT: Final = ("tests/server/test_shortcut.py",)
 HEADER_SHORTCUT: Final = ("tests/features/sessions/test_header_shortcut.py",)
-OUTAGES: Final = ("tests/proxy/test_outages.py",)
 AT_REST: Final = ("tests/proxy/test_at_rest.py",)
 EXCEPTIONS: Final = ("tests/server/test_exceptions.py", WHOLE)
 STRANGERS: Final = ("tests/replication/peers/test_strangers.py",)
@@ -2601,7 +2601,7 @@ PLANTS: Final = (
     Plant(
         "outage: the time without a leader counts against the next leader",
         "request_rules/outage.py",
-        "if term != self._term or self.is_outage(now_s):",
+        "if term != self._term or self.is_leaderless(now_s):",
         "if False:",
         OUTAGES,
     ),
@@ -2622,16 +2622,44 @@ PLANTS: Final = (
     Plant(
         "outage: the proxy runs the requests of a client that has hung up",
         "proxy/client/client.py",
-        "if any(shard.is_in_outage for shard in self._awaited_shards()):",
+        "if any(map(self._dispatcher.waits_for_outage, self._awaited_shards())):",
         "if False:",
         OUTAGES,
     ),
     Plant(
         "outage: a half-closed client loses its requests in an ordinary failover",
         "request_rules/outage.py",
-        "now_s - self._named_at_s >= FAILOVER_S",
-        "now_s - self._named_at_s >= 0.2",
+        "self.unserved_s(now_s)) >= FAILOVER_S",
+        "self.unserved_s(now_s)) >= 0.2",
         OUTAGES,
+    ),
+    Plant(
+        "outage: a leader that cannot commit logs the writes of its own clients",
+        "features/outages.py",
+        "if self.group.leading and self._watch.holds_writes:",
+        "if False:",
+        HELD_WRITES,
+    ),
+    Plant(
+        "outage: the followers do not learn that the leader cannot commit",
+        "replication/leadership/leader_watch.py",
+        "if self.holds_writes or has_held_writes:",
+        "if False:",
+        HELD_WRITES,
+    ),
+    Plant(
+        "outage: an election ends the outage, although nothing commits",
+        "replication/leadership/leader_watch.py",
+        "if awaits_first_commit:",
+        "if False:",
+        HELD_WRITES,
+    ),
+    Plant(
+        "outage: the proxy sends writes to a leader that cannot commit",
+        "proxy/client/dispatcher.py",
+        "return recorded > 0 or shard.is_leaderless",
+        "return shard.is_leaderless",
+        HELD_WRITES,
     ),
     Plant(
         "outage: the proxy refuses the new connection of a worker",

@@ -55,6 +55,25 @@ class Outage:
         self.cluster.elect()
         return self.codes(ms=1_000)
 
+    def hang_disks(self, ms: float) -> None:
+        """Let all disks hang from now on, and let an entry wait for them for `ms`."""
+        self.cluster.automatic_disk = False
+        self.cluster.leader().client().send("SET first 1")
+        self.cluster.advance(ms)
+
+    def release_disks(self) -> list[Any]:
+        """Let the disks work again, and return the replies that the client gets."""
+        self.cluster.automatic_disk = True
+        return self.codes(ms=1_000)
+
+    def elect_without_commit(self) -> None:
+        """Let the disks work until a leader is elected, but not long enough for its first entry."""
+        self.cluster.automatic_disk = False
+        while not any(node.leading for node in self.cluster.nodes.values()):
+            for node in self.cluster.nodes.values():
+                node.finish()
+            self.cluster.advance(10)
+
     def codes(self, *requests: str, ms: float = LONG_MS) -> list[Any]:
         """Send requests, and return the replies after `ms`. An error is reduced to its code."""
         if requests:
@@ -176,11 +195,7 @@ def test_requests_wait_until_the_new_leader_has_committed_an_entry(make_cluster:
     assert outage.codes("INCR n") == []
     reader.send("GET k")
     cluster.boot("node3")
-    cluster.automatic_disk = False
-    while not any(node.leading for node in cluster.nodes.values()):
-        for node in cluster.nodes.values():
-            node.finish()
-        cluster.advance(10)
+    outage.elect_without_commit()
     assert outage.codes(ms=12_000) + reader.take() == []
     cluster.automatic_disk = True
     assert outage.codes(ms=1_000) + reader.take() == [1, b"v"]

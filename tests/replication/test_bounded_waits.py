@@ -173,7 +173,7 @@ def test_waiting_workers_get_their_jobs_after_a_hanging_disk(single: VirtualNode
     cluster.automatic_disk = False
     producer.ask("RPUSH jobs a b", "LLEN jobs")
     cluster.advance(STUCK_MS + 500)
-    assert late_worker.ask("RPOP jobs", "BLPOP jobs 0") == [None]
+    assert late_worker.ask("BLPOP jobs 0") == []
     cluster.automatic_disk = True
     cluster.advance(100)
     assert producer.take() == [2, 1]

@@ -207,5 +207,5 @@ def test_writes_wait_for_the_hanging_disk_of_a_single_server(make_cluster: Maker
     assert second.ask("INCR n") == []
     assert b"host_journal_slow_write_ms:19" in server.client().ask("INFO host")[0]
     cluster.automatic_disk = True
-    cluster.settle()
+    cluster.advance(100)
     assert (first.take(), second.take()) == ([1], [2])

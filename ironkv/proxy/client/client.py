@@ -92,7 +92,7 @@ class ProxyClient(ClientPart):
 
     @property
     def awaits_leader(self) -> bool:
-        return any(shard.tracker.leader is None for shard in self._awaited_shards())
+        return not all(shard.serves_writes for shard in self._awaited_shards())
 
     def _awaited_shards(self) -> list[ProxyShard]:
         """Return the shards from which the reply to the client's first request must come."""
@@ -193,7 +193,7 @@ class ProxyClient(ClientPart):
         self._socket.check_progress()
         self.advance()
         if self._socket.has_hung_up and not self._socket.closing:
-            if any(shard.is_in_outage for shard in self._awaited_shards()):
+            if any(map(self._dispatcher.waits_for_outage, self._awaited_shards())):
                 self._socket.close()  # with all its requests (`request_rules.outage`)
             else:
                 self._proxy.wait_for_slow_tick(self)

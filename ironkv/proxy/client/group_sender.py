@@ -89,7 +89,7 @@ class GroupSender(ClientPart):
                 return False
         else:
             return False
-        if backend is None or backend.stage is not READY:
+        if backend is None or backend.stage is not READY or backend.shard.holds_writes:
             return False
         if not recorded:
             backend.send(encode(requests), size, unseen_from=unseen_from)

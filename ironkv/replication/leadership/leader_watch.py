@@ -3,24 +3,35 @@
 A node that hears from no leader cannot tell by itself whether the cluster has none. If a firewall only
 separates it from the leader, its clients should get an error, and should not wait for ever
 (`request_rules.outage`). So a node without a leader keeps asking its peers which leader they know.
+
+A follower cannot tell by itself either whether the leader commits, because the follower may be far behind. So
+a leader that holds new writes keeps telling its followers for how long it has committed nothing.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from ironkv.replication.peers import messages
 from ironkv.replication.peers.channel import Channel
 from ironkv.replication.peers.links import Links
-from ironkv.request_rules.outage import FailoverTimer
+from ironkv.request_rules.outage import FailoverTimer, OutageClock
 
 ASK_EVERY_S: Final = 0.5
 """Seconds between two questions to the peers."""
+REPORT_VALID_S: Final = 5.0
+"""Seconds for which a follower believes a report of the commit wait, in case the last report gets lost."""
+
+
+class _CommitWaitReport(NamedTuple):
+    term: int
+    wait_s: float
+    valid_until_s: float
 
 
 class LeaderWatch:
-    """The leader according to this node and its peers, and the node's failover timeout."""
+    """The leader according to this node and its peers, whether it commits, and the failover timeout."""
 
     def __init__(
         self, links: Links, channel: Channel, known: Callable[[], tuple[int, str | None]], timeout_s: float
@@ -31,12 +42,15 @@ class LeaderWatch:
         self._known = known
         self._timeout_s = timeout_s
         self._timer = FailoverTimer(timeout_s)
+        self._outage = OutageClock()
+        self._report = _CommitWaitReport(0, 0.0, 0.0)
         self.now_s = 0.0
         """Seconds for which this node has run, without the times in which its event loop was blocked."""
         self._asked_at_s = 0.0
         self._named_by_peer = ""
         channel.on((messages.ASK_LEADER,), self._on_question)
         channel.on((messages.LEADER,), self._on_answer)
+        channel.on((messages.COMMIT_WAIT,), self._on_report)
 
     def advance(self, elapsed_s: float) -> None:
         """Let `elapsed_s` seconds pass. The node calls this in each turn of its periodic timer."""
@@ -47,10 +61,30 @@ class LeaderWatch:
         if leader is not None:
             self._timer.note_leader(term, self.now_s)
             self._named_by_peer = ""
+            if leader != self._links.node_id:
+                is_valid = self._report.term == term and self.now_s < self._report.valid_until_s
+                self._outage.note_commit_wait(self._report.wait_s if is_valid else 0.0, self.now_s)
         elif self.now_s - self._asked_at_s >= ASK_EVERY_S:
             self._asked_at_s = self.now_s
-            for peer in filter(self._links.online, sorted(self._links.peers)):
-                self._channel.send(peer, [messages.ASK_LEADER])
+            self._tell_peers([messages.ASK_LEADER])
+
+    def note_own_commit_wait(self, wait_s: float, *, awaits_first_commit: bool) -> None:
+        """Record the commit wait of this node, which leads, and report it if it delays new writes.
+
+        Before the first commit of the term, the time without a leader counts, too. Otherwise each election
+        would end an outage for three seconds, although no write has been served.
+        """
+        has_held_writes = self.holds_writes
+        if awaits_first_commit:
+            wait_s = self._outage.unserved_s(self.now_s)
+        self._outage.note_commit_wait(wait_s, self.now_s)
+        if self.holds_writes or has_held_writes:
+            term, _ = self._known()
+            self._tell_peers([messages.COMMIT_WAIT, term, self.commit_wait_ms])
+
+    def _tell_peers(self, message: messages.Message) -> None:
+        for peer in filter(self._links.online, sorted(self._links.peers)):
+            self._channel.send(peer, message)
 
     def restart_timeout(self) -> None:
         """Let the failover timeout of all waiting requests begin anew, because the cluster is only slow."""
@@ -59,26 +93,48 @@ class LeaderWatch:
     def _on_question(self, peer: str, message: messages.Message) -> None:
         term, leader = self._known()
         if leader not in (None, peer):  # if `peer` has just stepped down, this node has yet to notice
-            self._channel.send(peer, [messages.LEADER, term, leader])
+            self._channel.send(peer, [messages.LEADER, term, leader, self.commit_wait_ms])
 
     def _on_answer(self, peer: str, message: messages.Message) -> None:
-        _, term, leader, *_ = message
+        _, term, leader, wait_ms, *_ = [*message, 0]  # version 0.9.0 sends no commit wait
         if type(leader) is not str or not leader.isprintable():
             raise TypeError("the id of a leader must be one line of text")
         own_term, own_leader = self._known()
         if term >= own_term and own_leader is None:
             self._timer.note_leader(term, self.now_s)
+            self._outage.note_commit_wait(wait_ms / 1000, self.now_s)
             self._named_by_peer = leader
+
+    def _on_report(self, peer: str, message: messages.Message) -> None:
+        _, term, wait_ms, *_ = message
+        if term >= self._report.term:
+            self._report = _CommitWaitReport(term, wait_ms / 1000, self.now_s + REPORT_VALID_S)
+
+    @property
+    def commit_wait_ms(self) -> int:
+        """Time for which the leader's entries have waited without any commit, as far as this node knows."""
+        return int(1000 * self._outage.commit_wait_s)
+
+    @property
+    def holds_writes(self) -> bool:
+        """Whether new writes must neither be logged nor forwarded, so that they can still be dropped."""
+        return self._outage.holds_writes
 
     @property
     def is_outage(self) -> bool:
+        """Whether no write has been served for longer than a failover takes."""
+        _, leader = self._known()
+        return self._outage.is_outage(self.now_s, knows_leader=leader is not None)
+
+    @property
+    def is_leaderless(self) -> bool:
         """Whether neither this node nor a peer has known a leader for longer than a failover takes."""
-        return self._timer.is_outage(self.now_s)
+        return self._timer.is_leaderless(self.now_s)
 
     @property
     def leader_of_peers(self) -> str:
         """The leader that the peers keep naming although this node has not heard from it; else empty."""
-        has_lasted = self._timer.has_expired(0.0) and not self.is_outage
+        has_lasted = self._timer.has_expired(0.0) and not self.is_leaderless
         return self._named_by_peer if has_lasted else ""
 
     def is_overdue(self, waits_since_s: float, *, waits_in_outage: bool) -> bool:

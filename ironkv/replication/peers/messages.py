@@ -52,7 +52,9 @@ The messages are:
         RECOUNT      number           Reply after a missing message, or 0 at any time: send all subscriptions.
     between any two nodes (`leader_watch`)
         ASK_LEADER                    The sender knows no leader.
-        LEADER  term, id              Reply, only from a node that knows one.
+        LEADER  term, id, wait_ms     Reply, only from a node that knows one, with that leader's commit wait.
+        COMMIT_WAIT  term, wait_ms    The leader's commit wait (`request_rules.outage`). The leader repeats
+                 this while it holds new writes, and once more afterwards.
     between any two nodes (`transferred_terms`)
         TRANSFERRED  term             The leader of this term has handed over to the sender.
     between any two nodes (`archive_marks`)
@@ -128,6 +130,7 @@ TRANSFERRED: Final = 34
 FREE_MEMORY: Final = 35
 ASK_LEADER: Final = 40
 LEADER: Final = 41
+COMMIT_WAIT: Final = 42
 OFFERS_WANTED: Final = 44
 ROLLED_BACK: Final = 45
 AUDIT: Final = 48

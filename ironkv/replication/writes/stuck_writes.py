@@ -1,4 +1,4 @@
-"""Stuck writes: refuses new writes on a leader that cannot commit, and that no node can replace.
+"""Stuck writes: measures for how long a leader has committed nothing, and refuses writes if disks are full.
 
 A leader that cannot commit normally steps down, so that another node can serve the clients (`raft.delivery`).
 But on a single server with a full disk, or if the disks of a majority are full, no leader could be elected
@@ -11,7 +11,7 @@ After `Group.stuck_ms`, new writes get MISCONF with the cause, until an entry is
 that times out and retries learns the cause, and its write does not happen twice.
 
 A disk that is merely slow, or that hangs, is no such cause. It may recover at any moment, and MISCONF would
-make the workers of a job queue exit. New writes simply wait.
+make the workers of a job queue exit. New writes are held instead (`request_rules.outage`).
 
 A blocking pop gets no error, but the leader logs no further entry in that time. The pop can therefore still
 be cancelled when its worker times out and disconnects. Otherwise each retry would take a job with it.
@@ -25,7 +25,7 @@ from ironkv.replication.group import Group
 
 
 class StuckWrites:
-    """Time for which this leader has committed nothing because of full disks."""
+    """Time for which this leader has committed nothing, although entries wait."""
 
     def __init__(self, group: Group) -> None:
         self._group = group
@@ -41,12 +41,23 @@ class StuckWrites:
             self._commit = core.commit
             self._since_s = group.cron.now_s
             group.write_refusal = None
+        else:
+            self._since_s += group.cron.delay_s  # a long command is not the fault of a disk
+            self._refuse_if_full()
+        if not group.leading:
             return
-        self._since_s += group.cron.delay_s  # a long command is not the fault of a disk
+        if group.write_refusal is None:
+            wait_s = group.cron.now_s - self._since_s
+            group.leader_watch.note_own_commit_wait(wait_s, awaits_first_commit=core.awaits_first_commit)
+        else:  # new writes do not wait, because they get the error
+            group.leader_watch.note_own_commit_wait(0.0, awaits_first_commit=False)
+
+    def _refuse_if_full(self) -> None:
+        group = self._group
         cause = self._cause()
         if cause is None:  # a follower's report may only be late, so the time keeps counting
             return
-        core.excuse_followers()
+        group.driver.core.excuse_followers()
         limit_ms = group.stuck_ms + group.proposals.in_flight.bytes / WRITTEN_PER_MS
         if 1000 * (group.cron.now_s - self._since_s) > limit_ms:
             group.write_refusal = OutOfSpace(f"MISCONF {cause}. No write can be stored")
