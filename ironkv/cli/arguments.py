@@ -124,9 +124,9 @@ def add_replay_options(parser: argparse.ArgumentParser, *, of_directory: bool = 
     up_to = parser.add_mutually_exclusive_group()
     up_to.add_argument(
         "--at",
-        type=index_or_time,
-        metavar="INDEX|TIME",
-        help="use the data as it was after this log entry, or at this time",
+        type=log_point,
+        metavar="ENTRY[:N]|TIME",
+        help="use the data as it was after this log entry, after its Nth command, or at this time",
     )
     if of_directory:
         up_to.add_argument(
@@ -209,6 +209,31 @@ def index_or_time(text: str) -> int:
             "must be a log index, or a time such as 10:15 or 2026-11-23T10:15:00Z"
         ) from None
     return UnixMs(since_epoch // timedelta(milliseconds=1))  # a float could lose a millisecond
+
+
+class WithinEntry(int):
+    """The index of a log entry, of which only the commands up to `position` are wanted."""
+
+    position: int
+
+
+def log_point(text: str) -> int:
+    """Parse what `index_or_time` does, or a command such as `4711:5`, which becomes a `WithinEntry`.
+
+    Text that could be both, such as `10:15`, is a time of day.
+    """
+    try:
+        return index_or_time(text)
+    except argparse.ArgumentTypeError:
+        found = re.fullmatch(r"([0-9]{1,11}):([1-9][0-9]{0,6})", text)
+    if found is None:
+        raise argparse.ArgumentTypeError(
+            "must be a log index such as 4711, 4711:5 for its fifth command, or a time such as 10:15 or "
+            "2026-11-23T10:15:00Z"
+        )
+    point = WithinEntry(found[1])
+    point.position = int(found[2])
+    return point
 
 
 def _moment(text: str) -> datetime:

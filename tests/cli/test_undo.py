@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from ironkv.cli.__main__ import main
-from ironkv.cli.arguments import index_or_time
+from ironkv.cli.arguments import UnixMs, index_or_time, log_point
 from ironkv.state.commands.scripting.effects import EFFECTS
 from ironkv.state.rdb import file
 from tests.cli.conftest import Builder, fill
@@ -117,7 +117,7 @@ def test_the_report_lists_only_the_keys_that_may_need_a_decision(builder: Builde
     builder.write("XREADGROUP GROUP g worker STREAMS events >")
     assert main(["dump", str(builder.stop()), "--without", "4"]) == 0
     lines = capsys.readouterr().err.splitlines()
-    assert "in 3 keys, without loss" in lines[1]
+    assert lines[1].endswith("later writes in 3 keys")
     assert "3 rescued keys with a TTL" in lines[2]
     assert [line.strip() for line in lines if line.startswith("  ")] == [
         "db0 drained  (DEL in entry 7)",
@@ -125,6 +125,65 @@ def test_the_report_lists_only_the_keys_that_may_need_a_decision(builder: Builde
         "db0 owner  (SETNX in entry 6)",
         "db0 events  (XREADGROUP in entry 8)",
     ]
+
+
+@pytest.mark.parametrize("earlier", ["SET other 1", "HSETNX cart a 2"])
+def test_a_key_that_loses_rescued_elements_is_listed_despite_its_ttl(
+    builder: Builder, capsys: Capture, earlier: str
+) -> None:
+    builder.write("RPUSH jobs a b", "EXPIRE jobs 900", "HSET cart a 1 b 1", "EXPIRE cart 900")
+    builder.write("DEL jobs cart")
+    builder.write("RPUSH jobs c", "EXPIRE jobs 900", "DEL jobs", earlier, "DEL cart")
+    assert outcomes(export(capsys, builder.stop(), "2")[1]) == {"jobs": "overwritten", "cart": "overwritten"}
+
+
+def test_the_report_names_other_keys_that_have_changed_since(builder: Builder, capsys: Capture) -> None:
+    """A worker pops the id of a job, does not find the job, and goes on."""
+    builder.write("RPUSH queue 1", "HSET job:1 run mail", "SET count 1")
+    builder.write("SET earlier 1", "DEL job:1 count", "LPOP queue", "DEL missing", "INCR count")
+    path = builder.stop()
+    assert export(capsys, path, "2:2")[1]["other_keys_changed"] == [{"db": 0, "key": "queue"}]
+    assert main(["dump", str(path), "--without", "2:2"]) == 0
+    assert "does not repair 1 other key that changed after the mistake (db0 queue)" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("mistake", ["DEL session", "FLUSHALL"])
+def test_the_report_asks_to_repeat_deletes_that_the_log_may_lack(
+    builder: Builder, capsys: Capture, mistake: str
+) -> None:
+    builder.write("SET session 1")
+    builder.write(mistake)
+    assert main(["dump", str(builder.stop()), "--without", "2"]) == 0
+    printed = capsys.readouterr().err
+    assert "repeat all deletes, cancellations and logouts" in printed
+    assert "other key" not in printed
+
+
+@pytest.mark.parametrize("form", ["plain", "transaction", "script"])
+def test_at_names_a_command_within_an_entry(builder: Builder, capsys: Capture, form: str) -> None:
+    builder.write("SET old 1")
+    commands = "SET a 1", "SET b 1", "FLUSHALL", "SET old 2"
+    middle = {"plain": commands, "transaction": [transaction(*commands)], "script": [script(*commands)]}[form]
+    builder.write("SET first 1", *middle, "SET last 1")
+    path = str(builder.stop())
+
+    def keys(*options: str) -> list[str]:
+        assert main(["dump", path, "--keys", "*", "--json", *options]) == 0
+        return sorted(json.loads(line)["key"] for line in capsys.readouterr().out.splitlines())
+
+    assert keys("--at", "2:3") == ["a", "b", "first", "old"]
+    assert keys("--at", "2:4") == []
+    assert keys("--at", "2:6") == keys("--at", "2") == ["last", "old"]
+    assert keys("--at", "2:5", "--without", "2:4") == ["a", "b", "first", "old"]
+    assert main(["dump", path, "--without", "2:4"]) == 0
+    assert "--at 2:3 --key KEY" in capsys.readouterr().err
+    for options, error in (["2:7"], "entry 2 has 6 commands"), (["2:3", "--without", "2:4"], "after 2:3"):
+        assert main(["dump", path, "--at", *options]) == 1
+        assert error in capsys.readouterr().err
+
+
+def test_text_that_could_be_a_command_or_a_time_is_a_time() -> None:
+    assert [type(log_point(text)) is UnixMs for text in ("10:15", "10:5", "4711:15")] == [True, False, False]
 
 
 def test_a_pop_that_has_returned_nothing_is_not_repeated(builder: Builder, capsys: Capture) -> None:

@@ -11,6 +11,7 @@ from tests.guides.sections import sections_of
 WITHOUT_COMMANDS = {
     "Copy a cluster",
     "Read the report",
+    "Job queues",
     "Keep a standby in another region",
     "Read from a standby",
     "Users from a file",

@@ -104,7 +104,7 @@ def test_undo_a_flush(cluster: Cluster, state: str) -> None:
     directory = {"$DATA/node2": follower.data_dir}
     place = section.run("ironkv dump", directory).split()[0]
     assert re.fullmatch(rf"{flush}(:\d+)?", place)
-    assert "without loss" in section.run("ironkv export", {**directory, "4711": place})
+    assert "merged the rescued data" in section.run("ironkv export", {**directory, "4711": place})
     follower.start()
     section.run("ironkv import", options=f"--port {leader.port}")
     cluster.start()

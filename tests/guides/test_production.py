@@ -211,7 +211,7 @@ def undo_a_flush(site: Installation) -> None:
     site.run(stop, on="node2")
     *_, mistake = site.run(find, on="node2").splitlines()  # the migration has flushed, too
     place = mistake.split()[0]
-    assert "without loss" in site.run(filled(export, {"4711": place}), on="node2")
+    assert "merged the rescued data" in site.run(filled(export, {"4711": place}), on="node2")
     site.run(filled(start_and_import, {"--replace": "--replace --yes"}), on="node2")
     site.application.start()
 

@@ -6,6 +6,7 @@ import os
 import shutil
 import subprocess
 import sys
+import textwrap
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -53,11 +54,17 @@ class Shop:
         values = {EXAMPLE_URL: self.url, "4711": place}
         return section.run("ironkv import", values, options=f"-p {self.server.port} {options}", status=status)
 
-    def run_recipe(self, beginning: str, values: dict[str, object] | None = None) -> None:
-        """Run a command of redis-cli from the section on job queues."""
-        command = Section("undo.md", "Job queues", self.folder).command(beginning, values)
+    def run_recipe(self, heading: str, beginning: str) -> None:
+        """Run a command of redis-cli from the steps for a job queue."""
+        command = Section("undo.md", heading, self.folder).command(beginning)
         client = f"{ANY_REDIS.require().program('cli')} -e -p {self.server.port}"
         subprocess.run(command.replace("redis-cli", client), shell=True, check=True, capture_output=True)
+
+
+def just_before(place: str) -> str:
+    """Return the guide's `--at` for a mistake: 4710 for 4711:1, and 4711:4 for 4711:5."""
+    entry, _, position = place.partition(":")
+    return str(int(entry) - 1) if position in ("", "1") else f"{entry}:{int(position) - 1}"
 
 
 @contextmanager
@@ -116,6 +123,21 @@ def test_the_tools_read_an_encrypted_archive_while_the_server_runs(tmp_path: Pat
         assert shop.call("GET", "user:7") == b"Ada"
         assert ironkv("import", *source, "--at", first.split()[0], "--flush", "--yes", *port).status == 0
         assert shop.call("KEYS", "*") == [b"orders"]
+
+
+@pytest.mark.extended
+def test_keys_come_back_as_they_were_in_the_middle_of_an_entry(shop: Shop) -> None:
+    with shop.server.connect(TIMEOUT) as client:
+        client.pipeline(
+            [["MULTI"], ["SET", "user:7", "Ada"], ["FLUSHALL"], ["SET", "user:7", "Bo"], ["EXEC"]]
+        )
+    place = shop.find_mistake("user:7")
+    assert "the cluster has got" in shop.undo(place, exit_status.USAGE, f"--at {place}")
+    section = Section("undo.md", "Get keys back as they were", shop.folder)
+    values = {EXAMPLE_URL: shop.url, "4710": just_before(place)}
+    output = section.run("ironkv import", values, options=f"-p {shop.server.port}")
+    assert f"the data is that of entry {just_before(place)}, " in output
+    assert shop.call("GET", "user:7") == b"Ada"
 
 
 @pytest.mark.extended
@@ -201,7 +223,7 @@ def test_a_consumer_group_gets_each_entry_once(shop: Shop, mistake: str) -> None
     add(6, 7, 8)
     work(">", 2)
     assert "XAUTOCLAIM" in shop.undo(shop.find_mistake("orders"))
-    shop.run_recipe("redis-cli XAUTOCLAIM")
+    shop.run_recipe("Consumer groups", "redis-cli XAUTOCLAIM")
     work("0", 99)
     work(">", 99)
     assert sorted(done) == [*range(1, 9)]
@@ -265,9 +287,9 @@ def test_no_waiting_job_is_lost_and_no_finished_job_runs_again(shop: Shop, name:
         shop.undo(place)
     else:
         assert "db0 bull:work:4  (HMSET" in shop.undo(place, options="--yes")
-        shop.run_recipe("redis-cli --scan")
-        values = {EXAMPLE_URL: shop.url, "4710": int(place.partition(":")[0]) - 1}
-        Section("undo.md", "Job queues", shop.folder).run(
+        shop.run_recipe("BullMQ", "redis-cli --scan")
+        values = {EXAMPLE_URL: shop.url, "4710": just_before(place)}
+        Section("undo.md", "BullMQ", shop.folder).run(
             f"ironkv import {EXAMPLE_URL} --at", values, options=f"-p {shop.server.port}"
         )
 
@@ -280,6 +302,29 @@ def test_no_waiting_job_is_lost_and_no_finished_job_runs_again(shop: Shop, name:
 
 
 @pytest.mark.slow
+def test_the_jobs_whose_ids_an_rq_worker_has_discarded_run_once(shop: Shop) -> None:
+    library = Library("RQ", shop)
+    library.add(1, 30)
+    with library.working():
+        wait_for((shop.folder / "busy").exists, "job 3 is in progress", 60)
+        jobs = [b"rq:job:" + id_ for id_ in shop.call("LRANGE", library.queue, 0, -1)]
+        shop.call("DEL", *jobs)
+        (shop.folder / "go").touch()
+        library.add(31, 31)
+        wait_for(lambda: 31 in library.runs(), "the worker has discarded the ids", 60)
+    library.add(32, 32)
+
+    assert "other keys that changed after the mistake" in shop.undo(shop.find_mistake(jobs[0].decode()))
+    recipe = Section("undo.md", "RQ", shop.folder).block("python", {"6379": shop.server.port})
+    subprocess.run([sys.executable, "-c", textwrap.dedent(recipe)], check=True, timeout=TIMEOUT)
+    library.add(33, 33)
+    with library.working():
+        wait_for(lambda: 33 in library.runs(), "the rescued jobs are done", 60)
+    assert library.runs() == Counter(range(1, 34))
+    assert not shop.call("EXISTS", f"{library.queue}:intermediate")
+
+
+@pytest.mark.slow
 def test_the_jobs_that_a_celery_worker_has_reserved_come_back(shop: Shop) -> None:
     library = Library("Celery", shop)
     library.add(1, 1, delay_s=600)
@@ -288,8 +333,8 @@ def test_the_jobs_that_a_celery_worker_has_reserved_come_back(shop: Shop) -> Non
         shop.call("FLUSHALL")
     place = shop.find_mistake(library.queue)
     assert "db0 unacked  (HDEL" in shop.undo(place)
-    values = {EXAMPLE_URL: shop.url, "4710": int(place.partition(":")[0]) - 1}
-    Section("undo.md", "Job queues", shop.folder).run(
+    values = {EXAMPLE_URL: shop.url, "4710": just_before(place)}
+    Section("undo.md", "Celery and Dramatiq", shop.folder).run(
         f"ironkv import {EXAMPLE_URL} --keys", values, options=f"-p {shop.server.port}"
     )
     assert shop.call("HLEN", "unacked") == shop.call("ZCARD", "unacked_index") == 1

@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 
 from ironkv.admin.client.connection import encode
 from ironkv.cli import arguments, output
-from ironkv.cli.arguments import UnixMs
+from ironkv.cli.arguments import UnixMs, WithinEntry
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import CannotApply
@@ -255,9 +255,9 @@ def _chosen_state(source: DataSource, key: bytes | None, options: argparse.Names
     given, the state may lack all other keys.
     """
     index = source.chosen_index(options.at, certain=options.certain)
-    if options.without:
+    if options.without or isinstance(options.at, WithinEntry):
         with output.progress(options.quiet) as report:
-            undone = replay_without(source, options.without, index, report)
+            undone = replay_without(source, options.without, index, report, options.at)
         undone.explain()
         return undone.machine
     state_at: Callable[[int, output.Report], StateMachine]

@@ -19,6 +19,9 @@ does nothing. If that key then expired first, a later INCR would create a counte
 
 `undo_report` tells the operator where these writes have met rescued data. The keys of only one replay are in
 memory at a time.
+
+A mistake often shares its entry with the writes of other clients. So `--at 4711:5`, which ends a replay after
+the fifth command of an entry, is implemented here, too.
 """
 
 from __future__ import annotations
@@ -29,15 +32,23 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import partial
-from itertools import groupby
+from itertools import chain, groupby
 from operator import itemgetter
 from typing import Any, NamedTuple
 
+from ironkv.cli.arguments import WithinEntry
 from ironkv.cli.failure import Refused
 from ironkv.cli.offline.data_source import DataSource
 from ironkv.cli.offline.key_listing import NAMES_MAX, KeyName, print_names
 from ironkv.cli.offline.log_listing import LogLine, commands_in, is_flush, lines_of, written_keys
-from ironkv.cli.offline.undo_report import KeyResult, LaterWrite, Lengths, length_of, print_results
+from ironkv.cli.offline.undo_report import (
+    KeyResult,
+    LaterWrite,
+    Lengths,
+    length_of,
+    print_limits,
+    print_results,
+)
 from ironkv.cli.output import Report, counted, note, shown, warn
 from ironkv.errors import LOCAL_FAILURES, CommandError, FatalError
 from ironkv.raft.messages import BATCH, Entry
@@ -77,6 +88,18 @@ class Undone(NamedTuple):
     """Number of slots that have moved to other shards since the mistake. `machine` lacks their old keys."""
     later_flushes: Sequence[Omission] = ()
     """Flushes after the first mistake that were not left out."""
+    other_keys: Sequence[KeyName] = ()
+    """Keys without rescued data that later commands have changed, perhaps in reaction to the mistake."""
+    is_partial: bool = False
+    """Whether `machine` lacks the last commands of its last entry, because of `--at ENTRY:N`."""
+
+    @property
+    def before(self) -> str:
+        """Value of `--at` for the data just before the first mistake, such as `4710` or `4711:4`."""
+        entry, position, _ = self.omissions[0]
+        if position == 1 or (entry < 24 and 10 < position <= 60):  # 10:15 would be a time of day
+            return str(entry - 1)
+        return f"{entry}:{position - 1}"
 
     def explain(self) -> None:
         """Print on stderr what was left out, and what later commands have done to the rescued data."""
@@ -97,7 +120,7 @@ class Undone(NamedTuple):
             warn(
                 f"the undo is incomplete: it lacks the keys of {counted(self.lost_slots, 'slot')} that have "
                 "moved to other shards since the mistake. To get these keys, make another export with "
-                f"--at {self.omissions[0].entry - 1} instead of --without, and import it last, without "
+                f"--at {self.before} instead of --without, and import it last, without "
                 "--replace. That also brings back keys that clients have deleted since"
             )
         if self.surplus:
@@ -107,30 +130,39 @@ class Undone(NamedTuple):
             )
             print_names(self.surplus)
         if self.omissions:
-            print_results(self.results, self.omissions[0].entry - 1)
+            print_results(self.results, self.before)
+            print_limits(self.other_keys)
 
 
 def replay_without(
-    source: DataSource, places: Sequence[tuple[int, int]], last: int, report: Report
+    source: DataSource, places: Sequence[tuple[int, int]], last: int, report: Report, at: int | None = None
 ) -> Undone:
     """Rebuild the state as of entry `last` without some commands. Raises Refused and FatalError.
 
     `places` names the commands to leave out: (4711, 2) is the second command of entry 4711, and (4711, 0) is
-    that entry's only command. If `places` is empty, this is an ordinary replay.
+    that entry's only command. If `places` is empty, this is an ordinary replay. `at` is the option `--at`,
+    which may end the replay within the entry `last`.
     """
-    if not places:
+    shortened = _shorten(source, last, at.position) if isinstance(at, WithinEntry) else None
+    if not places and shortened is None:
         return Undone(source.state(last, report), [], {}, [])
+    if not places and shortened is not None:
+        machine = source.state(last - 1, report)
+        machine.apply(shortened)
+        return Undone(machine, [], {}, [], is_partial=True)
+    if isinstance(at, WithinEntry) and max(places) > (last, at.position):
+        raise Refused(f"--without names a command after {last}:{at.position}, at which the replay ends")
     omissions: list[Omission] = []
     for index, of_entry in groupby(sorted(places), key=itemgetter(0)):
         omissions += _find(source, index, (position for _, position in of_entry), last)
     before = omissions[0].entry - 1
     history = _History(source.state(before, report), omissions)
     with closing(history.machine.keyspace) as keyspace:
-        history.run(source, last, partial(report, "replaying the log"))
+        history.run(source, last, shortened, partial(report, "replaying the log"))
         final_keys = {db.index: [*db.keys()] for db in keyspace.used()}
         lost_slots = history.lost_slots
     repair = _Repair(source.state(before, report), history)
-    repair.run(source, last, partial(report, "replaying the log without the command"))
+    repair.run(source, last, shortened, partial(report, "replaying the log without the command"))
     machine = repair.machine
     surplus = [
         KeyName(database, key)
@@ -138,7 +170,51 @@ def replay_without(
         for key in keys
         if machine.keyspace.database(database).look_at(key) is None
     ]
-    return Undone(machine, omissions, repair.results, surplus, lost_slots, history.later_flushes)
+    return Undone(
+        machine,
+        omissions,
+        repair.results,
+        surplus,
+        lost_slots,
+        history.later_flushes,
+        repair.other_keys,
+        is_partial=shortened is not None,
+    )
+
+
+def _shorten(source: DataSource, index: int, position: int) -> Entry | None:
+    """Return an entry without the commands after `position`, or None if there are none. Raises Refused."""
+    if index <= source.reach[0]:
+        raise Refused(
+            f"--at {index}:{position} is out of reach: {source.path} has the data only from the end of entry "
+            f"{source.reach[0]} on"
+        )
+    (entry,) = source.entries(index, index)
+    stamp_ms, items = entry_codec.decode(entry.data) if entry.kind is BATCH else (0, [])
+    writes = [line.write for line in commands_in(items) if line.write]
+    if position > len(writes):
+        raise Refused(
+            f"--at {index}:{position} does not exist: entry {index} has {counted(len(writes), 'command')}"
+        )
+    if position == len(writes):
+        return None
+    if writes[position] is writes[position - 1]:  # such as a part of a migration's stream
+        raise Refused(f"command {position} of entry {index} was logged as one with the next command")
+    return Entry(index, entry.term, BATCH, entry_codec.encode(stamp_ms, _up_to(items, writes[position - 1])))
+
+
+def _up_to(items: list[Any], last_write: list[Any]) -> list[Any]:
+    """Return the items up to a write, which may be in a transaction or a script; [] if it is not there."""
+    for number, item in enumerate(items):
+        if item is last_write:
+            return items[: number + 1]
+        if (
+            not isinstance(item, int)
+            and item[0] in (EXEC, EFFECTS)
+            and (inner := _up_to(item[-1], last_write))
+        ):
+            return [*items[:number], [*item[:-1], inner]]
+    return []
 
 
 def _find(source: DataSource, index: int, positions: Iterable[int], last: int) -> Iterator[Omission]:
@@ -188,11 +264,16 @@ class _Replay(ABC):
         """Number of each write of the present entry, by its `id`. Both replays count the writes alike."""
         self._count = 0
 
-    def run(self, source: DataSource, last: int, report: Callable[[float], None]) -> None:
-        """Apply the entries up to `last`. Raises FatalError."""
+    def run(
+        self, source: DataSource, last: int, shortened: Entry | None, report: Callable[[float], None]
+    ) -> None:
+        """Apply the entries up to `last`, with `shortened` in place of the last one. Raises FatalError."""
         machine = self.machine
         first = machine.applied + 1
-        for entry in source.entries(first, last):
+        entries = (
+            chain(source.entries(first, last - 1), [shortened]) if shortened else source.entries(first, last)
+        )
+        for entry in entries:
             if entry.kind is not BATCH:
                 machine.apply(entry)
                 continue
@@ -237,6 +318,8 @@ class _History(_Replay):
         """Exact effects of the writes that have chosen elements, by their numbers."""
         self.deadlines: dict[tuple[int, bytes], int] = {}
         """Deadlines that writes have given to keys without one, by the write's number and the key."""
+        self.last_changes: dict[KeyName, int] = {}
+        """Number of the last write that has changed each key."""
         self.later_flushes: list[Omission] = []
         self._known: dict[tuple[Lengths, ...], tuple[Lengths, ...]] = {}
         """Distinct values of `lengths`. Most of them occur many times, and sharing them saves memory."""
@@ -265,6 +348,7 @@ class _History(_Replay):
         keys = written_keys(write)
         before = [length_of(db, key) for key in keys]
         without_deadline = [key for key in keys if db.deadline(key) is None]
+        changes = db.keyspace.counters.changes
         command = command_named(write[0].upper())
         try:
             if command is None or CHOOSES not in command.own_traits:
@@ -276,6 +360,8 @@ class _History(_Replay):
             return
         lengths = tuple(Lengths(length, length_of(db, key)) for key, length in zip(keys, before, strict=True))
         self.lengths[number] = self._known.setdefault(lengths, lengths)
+        if db.keyspace.counters.changes != changes:
+            self.last_changes.update((KeyName(db.index, key), number) for key in keys)
         for key in without_deadline:
             if deadline_ms := db.deadline(key):
                 self.deadlines[number, key] = deadline_ms
@@ -292,6 +378,16 @@ class _Repair(_Replay):
         """The `id` of each write of the present entry that is left out."""
         self._rescued: set[KeyName] = set()
         """Keys that are known to hold other data than in the cluster."""
+        self._first_mistake = len(history.lengths)
+        """Number of the first write that is left out."""
+
+    @property
+    def other_keys(self) -> list[KeyName]:
+        """Keys without rescued data that writes have changed after the first mistake."""
+        changes = self._history.last_changes.items()
+        return [
+            name for name, number in changes if number > self._first_mistake and name not in self._rescued
+        ]
 
     def _begin_entry(self, entry: Entry, items: list[Any]) -> None:
         self._mistakes = set()
@@ -305,6 +401,7 @@ class _Repair(_Replay):
             return
         names = [KeyName(db.index, key) for key in written_keys(write)]
         if id(write) in self._mistakes:
+            self._first_mistake = min(self._first_mistake, number)
             self._rescued.update(names)
             return
         later_writes = []

@@ -11,12 +11,16 @@ deleted a list of 100 elements and a hash with the field `name`:
 
 So a write that adds less than it did in the cluster, or removes more, has met rescued data. Replies would not
 show that: HMSET always replies OK, and DEL replies 1 for the list of any length.
+
+The log cannot show how an application has reacted to the missing data. A worker may have discarded the id of
+a job that it could not find, and a logout may have sent no DEL at all, because the session was gone. No rule
+for merging can repair that, so every report ends by saying so (`print_limits`).
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
@@ -33,6 +37,8 @@ ACCUMULATES: Final = OwnTrait("accumulates")
 """Trait of a write that loses no data, even if the key grows less than elsewhere. Examples: INCR, SADD."""
 MISSING: Final = -1
 """Length of a key that does not exist."""
+EXAMPLES: Final = 3
+"""Number of other changed keys that the report names."""
 
 
 class Outcome(StrEnum):
@@ -40,7 +46,7 @@ class Outcome(StrEnum):
 
     MERGED = "merged"
     TEMPORARY = "temporary"
-    """Like OVERWRITTEN or DROPPED, but the rescued key had a TTL, as a session or a rate limiter has."""
+    """Like OVERWRITTEN or DROPPED, for a key that had a TTL and has lost no element, such as a session."""
     OVERWRITTEN = "overwritten"
     """A later write has overwritten or removed rescued data."""
     DROPPED = "dropped"
@@ -51,7 +57,13 @@ class Outcome(StrEnum):
     @property
     def urgency(self) -> int:
         """Rank among the outcomes of one key. The report shows the first outcome of the highest rank."""
-        return {Outcome.MERGED: 0, Outcome.PENDING: 2, Outcome.DROPPED: 3}.get(self, 1)
+        return [
+            Outcome.MERGED,
+            Outcome.TEMPORARY,
+            Outcome.OVERWRITTEN,
+            Outcome.PENDING,
+            Outcome.DROPPED,
+        ].index(self)
 
 
 class KeyResult(NamedTuple):
@@ -107,7 +119,8 @@ class LaterWrite:
             collides = growth < self._growth_in_cluster
         if not collides:
             return Outcome.PENDING if self._count_pending() > self._old_pending else Outcome.MERGED
-        if self._had_ttl:
+        loses_elements = has_effect and type(self._old_value) is not bytes
+        if self._had_ttl and not loses_elements:
             return Outcome.TEMPORARY
         return Outcome.OVERWRITTEN if has_effect else Outcome.DROPPED
 
@@ -129,18 +142,18 @@ _WARNINGS: Final = {
 }
 
 
-def print_results(results: Mapping[KeyName, KeyResult], before: int) -> None:
+def print_results(results: Mapping[KeyName, KeyResult], before: str) -> None:
     """Print on stderr the keys that may need a decision, and count the others.
 
-    `before` is the last log entry before the mistake.
+    `before` is the value of `--at` for the data before the mistake.
     """
     keys = {outcome: [key for key in results if results[key].outcome is outcome] for outcome in Outcome}
     if merged := keys[Outcome.MERGED]:
-        note(f"merged the rescued data with later writes in {counted(len(merged), 'key')}, without loss")
+        note(f"merged the rescued data with later writes in {counted(len(merged), 'key')}")
     if temporary := keys[Outcome.TEMPORARY]:
         note(
             f"later commands have also written {counted(len(temporary), 'rescued key')} with a TTL, such as "
-            "sessions, caches or locks. These need no decision"
+            "sessions, caches or locks. They are not listed, because they expire anyway"
         )
     for outcome, text in _WARNINGS.items():
         if not (listed := keys[outcome]):
@@ -152,3 +165,19 @@ def print_results(results: Mapping[KeyName, KeyResult], before: int) -> None:
         if len(listed) > NAMES_MAX:
             rest = len(listed) - NAMES_MAX
             print(f"  … and {rest:,} more, which `ironkv export --json` lists", file=sys.stderr)
+
+
+def print_limits(other_keys: Sequence[KeyName]) -> None:
+    """Print on stderr what the undo cannot know. `other_keys` have changed, but hold no rescued data."""
+    if other_keys:
+        examples = ", ".join(f"db{key.database} {shown(key.name, 60)}" for key in other_keys[:EXAMPLES])
+        warn(
+            f"the undo does not repair {counted(len(other_keys), 'other key')} that changed after the "
+            f"mistake ({examples}{', …' if len(other_keys) > EXAMPLES else ''}). Check whether the "
+            "application has reacted to the missing data, for example by discarding jobs: "
+            "docs/guides/undo.md#job-queues"
+        )
+    warn(
+        "repeat all deletes, cancellations and logouts since the mistake. Those that found nothing to delete "
+        "may be missing from the log, and the undo then brings their data back"
+    )

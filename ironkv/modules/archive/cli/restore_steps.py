@@ -61,7 +61,7 @@ def limit_at(at: int | None) -> Limit:
     """Return the limit for the option --at, which is a log index, a time or missing."""
     if at is None:
         return NEWEST
-    return Limit(time_ms=int(at)) if isinstance(at, UnixMs) else Limit(entry=at)
+    return Limit(time_ms=int(at)) if isinstance(at, UnixMs) else Limit(entry=int(at))
 
 
 # -- reading

@@ -137,13 +137,14 @@ class ArchiveReading(BackupReading):
         super().__init__(url)
         with ArchiveSource(url, options.identity, options.at, options.history) as source:
             index = source.chosen_index(options.at, certain=True)
-            self._undone = undone = replay_without(source, options.without, index, report)
+            self._undone = undone = replay_without(source, options.without, index, report, options.at)
         undone.explain()
         self.drops_writes = any(result.outcome is Outcome.DROPPED for result in undone.results.values())
         """Whether a write that has followed the mistake has no effect without the mistake."""
         keyspace = undone.machine.keyspace
         if options.at is not None:  # a time without a zone may not be the time that the user has meant
-            note(f"the data is that of entry {index}, written at {utc_time(keyspace.stamp_ms)}")
+            place = f"{index}:{options.at.position}" if undone.is_partial else index
+            note(f"the data is that of entry {place}, written at {utc_time(keyspace.stamp_ms)}")
         self.origin = f"that {url} has for {utc_time(keyspace.stamp_ms)}"
         self.aux = {name.encode(): text.encode() for name, text in marks_of_undo(source, undone).items()}
         self._take(keyspace)

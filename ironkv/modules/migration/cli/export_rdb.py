@@ -49,7 +49,8 @@ def marks_of_undo(source: DataSource, undone: Undone) -> dict[str, str]:
     machine = undone.machine
     if not undone.omissions or SHARDING.of(machine.keyspace) is not None:  # each shard has its own log
         return {}
-    marks = {"ironkv-undo": "1", "ironkv-index": str(machine.applied)}
+    last_whole = machine.applied - 1 if undone.is_partial else machine.applied
+    marks = {"ironkv-undo": "1", "ironkv-index": str(last_whole)}
     if isinstance(source, ArchiveSource):
         marks["ironkv-log-id"] = source.cluster_id
     return marks
@@ -140,7 +141,7 @@ def run(options: argparse.Namespace) -> int:
     with source, output.progress(options.quiet) as report:
         source.must_be_complete()
         index = source.chosen_index(options.at, certain=options.certain)
-        undone = replay_without(source, options.without, index, report)
+        undone = replay_without(source, options.without, index, report, options.at)
         undone.explain()
         machine = undone.machine
         source.warn_of_doubts(machine)
@@ -179,6 +180,7 @@ def run(options: argparse.Namespace) -> int:
             keys=count, index=machine.applied, bytes=destination.written, rdb_version=version,
             indexes_left_out=[quoted(name)[1:-1] for name in catalog.definitions], seconds=round(seconds, 3),
             results_differ=[key.as_json() | result._asdict() for key, result in undone.results.items()],
+            other_keys_changed=[each.as_json() for each in undone.other_keys],
             to_delete=[each.as_json() for each in undone.surplus],
         )  # fmt: skip
     return 0
