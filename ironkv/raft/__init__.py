@@ -4,8 +4,8 @@ Guarantees
     1. At most one leader per term.
     2. A committed entry is in the log of every later leader, at the same index.
     3. Every node applies the committed entries in the same order, without gaps, each once.
-    4. A read that the core allows sees every write that was acknowledged before the read began. 5. Writes
-    continue while a majority of nodes can reach each other and their disks answer. After the loss
+    4. A read that the core allows sees every write that was acknowledged before the read began.
+    5. Writes continue while a majority of nodes can reach each other and their disks answer. After the loss
        of a leader, they resume within about two election timeouts.
 
     Guarantees 1 to 4 hold however the network, the disks and the schedulers behave, as long as no disk loses

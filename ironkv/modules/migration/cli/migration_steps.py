@@ -7,10 +7,10 @@ shards counts as one shard, and follows the server that the operator has named. 
 `--finish` performs the *switch*, which moves the writes from Redis to IronKV. Each step is done for all
 shards before the next:
 
-1. Redis's replicas are configured to reject writes if they are ever promoted (`source_replicas`). 2. Proxies
-that relay to Redis hold their requests, and the primaries pause all writes (CLIENT PAUSE). 3. The shards
-receive the rest of the replication streams. 4. The primaries are *fenced*: they reject all writes
-(`min-replicas-to-write`). So two servers never accept
+1. Redis's replicas are configured to reject writes if they are ever promoted (`source_replicas`).
+2. Proxies that relay to Redis hold their requests, and the primaries pause all writes (CLIENT PAUSE).
+3. The shards receive the rest of the replication streams.
+4. The primaries are *fenced*: they reject all writes (`min-replicas-to-write`). So two servers never accept
    writes for the same key.
 5. The shards stop following and accept writes, by an entry in their logs (`switch_log`).
 
