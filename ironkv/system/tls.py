@@ -35,6 +35,7 @@ CLIENT_CERTIFICATES: Final = {
     "optional": ssl.CERT_OPTIONAL,
     "yes": ssl.CERT_REQUIRED,
 }
+HANDSHAKE_S: Final = 10.0
 BACKLOG: Final = 4096
 AT_ONCE: Final = 16
 """Maximum connections accepted in one iteration of the event loop."""
@@ -288,7 +289,7 @@ class _Acceptor:
     A connection uses a file descriptor as soon as it is accepted, but limits such as `maxclients` only see it
     after the handshake. So this class limits the handshakes in progress itself. If there are too many, it
     aborts the oldest one. That peer has almost certainly gone silent, because a handshake normally takes
-    milliseconds. The event loop aborts any handshake after 60 s.
+    milliseconds.
     """
 
     def __init__(
@@ -365,7 +366,9 @@ class _Acceptor:
         self._greeting[task] = None
         self._keep_handshakes(self._limits.handshakes())
         try:
-            transport, _ = await self._loop.connect_accepted_socket(self._factory, sock, ssl=self._context)
+            transport, _ = await self._loop.connect_accepted_socket(
+                self._factory, sock, ssl=self._context, ssl_handshake_timeout=HANDSHAKE_S
+            )
             release_read_buffer(transport)
         except OSError as error:
             if isinstance(error, ssl.SSLError):  # a mere close is the probe of a load balancer

@@ -477,6 +477,24 @@ def leader_with_a_slow_link(site: Site) -> None:
 
 
 @lasting
+def snapshot_over_a_slow_link(site: Site) -> None:
+    """Let a follower fetch a snapshot of 3 MB over 1 Mbit/s, which takes far longer than any time limit."""
+    leader = site.leader()
+    behind = site.follower()
+    behind.kill()
+    with leader.connect(PATIENCE_S) as client:
+        client.call("CONFIG", "SET", "snapshot.trailing_log_bytes", 0, "snapshot.trailing_log_entries", 0)
+        client.pipeline([("SET", f"value {number}", os.urandom(100_000)) for number in range(30)])
+        client.call("SAVE")
+    site.network.limit_throughput_to(behind.number, 1)
+    began = time.monotonic()
+    behind.start()
+    wait_for(lambda: "installed snapshot" in behind.log_file.read_text(), "it arrives", 2 * PATIENCE_S, 0.2)
+    site.say(f"{behind.id} has the snapshot after {time.monotonic() - began:.1f} s")
+    site.must_serve()
+
+
+@lasting
 def firewall_that_forgets(site: Site) -> None:
     """Start a firewall that knows none of the open connections, and that later forgets idle ones."""
     for node in site.nodes:

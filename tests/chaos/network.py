@@ -116,8 +116,10 @@ class Network:
         self._rule(sender, "-A", "-d", self.addresses[receiver], "-p", "tcp", "--syn")
 
     def limit_throughput(self, sender: int, mbit: int) -> None:
-        order = f"qdisc add dev eth0 root tbf rate {mbit}mbit burst 32k latency 50ms"
-        _run(*self.inside(sender), needed(TC), *order.split())
+        _shape(self.hosts[sender], "eth0", mbit)
+
+    def limit_throughput_to(self, receiver: int, mbit: int) -> None:
+        _shape(self.hub, f"to{receiver}", mbit)
 
     def start_firewall(self, host: int, idle_s: int, *, spares_clients: bool = True) -> None:
         """Put a stateful firewall in front of a host. The firewall forgets idle connections.
@@ -171,6 +173,12 @@ class Network:
         for name in reversed(self._made):
             subprocess.run([self._ip_path, "netns", "del", name], check=False, capture_output=True)
         self._made.clear()
+
+
+def _shape(namespace: str, device: str, mbit: int) -> None:
+    """Limit the throughput of the packets that leave a device. Their queue is short."""
+    order = f"-n {namespace} qdisc add dev {device} root tbf rate {mbit}mbit burst 32k latency 50ms"
+    _run(needed(TC), *order.split())
 
 
 def _run(*words: str) -> None:

@@ -1139,20 +1139,6 @@ PLANTS: Final = (
         ("tests/replication/peers/test_dead_links.py",),
     ),
     Plant(
-        "a partition stretches the time limits of a fast link",
-        "replication/peers/patience.py",
-        "if took_s < QUICK_S:",
-        "if False:",
-        ("tests/replication/peers/test_dead_links.py",),
-    ),
-    Plant(
-        "the time limits of a slow link do not grow",
-        "replication/peers/patience.py",
-        "min(2 * factor, FACTOR_MAX)",
-        "1",
-        ("tests/replication/peers/test_dead_links.py",),
-    ),
-    Plant(
         "a leader takes entries that keep getting lost for a slow disk",
         "raft/leader.py",
         "if progress.next < next_before:",

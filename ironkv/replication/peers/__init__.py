@@ -9,7 +9,6 @@ Reading order
     wire                  the frames, and the messages in them
     events                what the connections report to the node
     links                 the connections to each peer: connecting, the handshake, and the send queues
-    patience              how the time limits of a connection grow on a slow link
     backlog               whether a peer keeps up with pub/sub messages
     secret, certificates  how a peer proves its identity
     probes                how a node shows that it is alive while its event loop is busy

@@ -8,7 +8,7 @@ repeats lost messages, so nothing is queued for an unreachable peer, and little 
 that it is alive (`peers.probes`). An answer there does not prove that the data connection works: a wrong MTU
 drops only large packets, and a firewall may forget a single connection. So both connections are probed once a
 second. If the data connection stays silent while another connection with that peer works, it is a *dead
-link*, which is reported and replaced. All time limits grow if they keep ending connections (`patience`).
+link*, which is reported and replaced.
 
 **Incarnations.** Late Raft messages are harmless, with one exception: a message that a node sent before it
 lost its disk, and that arrives after the node has restarted empty. The node no longer knows what it promised
@@ -29,7 +29,7 @@ import logging
 import re
 import socket
 import ssl
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple, Protocol, cast
 
 from ironkv.raft.messages import Message
@@ -37,7 +37,6 @@ from ironkv.replication.peers import wire
 from ironkv.replication.peers.backlog import LinkBacklog, must_publishers_wait
 from ironkv.replication.peers.certificates import check_certificate
 from ironkv.replication.peers.events import LinkEvents
-from ironkv.replication.peers.patience import FACTOR_MAX, Patience
 from ironkv.replication.peers.probes import PeerProber
 from ironkv.replication.peers.secret import (
     Sides,
@@ -63,7 +62,7 @@ from ironkv.system.tls import Port, PortLimits, interrupted_sessions
 log = logging.getLogger(__name__)
 
 HELLO_S: Final = 5.0
-"""Seconds after which another attempt to connect begins, and within which a dialled peer must answer."""
+"""Seconds within which a connection must be made, and again within which its handshake must be complete."""
 UNIDENTIFIED_MAX: Final = 128
 """Maximum connections of unidentified peers. Beyond that, the oldest one is closed."""
 INBOUND_MAX: Final = 16
@@ -206,7 +205,6 @@ class Links:
         )
         self._dialled: dict[str, _Dialled] = {}
         self._probing: dict[str, _Probing] = {}
-        self.patience = Patience()
         self.suspects: set[str] = set()
         """Peers to which a link was dead, and which have not answered a large probe since."""
         self._inbound: dict[str, _AcceptedLink] = {}
@@ -308,42 +306,36 @@ class Links:
     async def _keep_dialled(self, kind: type[_Dialled], peer: str, host: str, port: int) -> None:
         # It is no failure if a former founder is gone, and its name with it.
         resolver = Resolver() if kind is _ToFounder else self.resolver
-
-        def report(failure: str) -> None:
-            if failure and kind is _Dialled:  # the link for probes fails for the same reasons
-                self.failures.add(peer, f"cannot connect to {peer} at {host}:{port}: {failure}")
-
-        async def dial() -> _Dialled:
-            found = await resolver.resolve(host, accepts_stale=True)
-            link = await resolver.connect(
-                found,
-                port,
-                lambda ip: kind(self, peer, is_address_stale=found.is_stale),
-                timeout_s=FACTOR_MAX * HELLO_S,
-                context=self.dialling_tls,
-            )
-            # DNS may have failed during a long attempt.
-            link.is_address_stale |= (await resolver.resolve(host, accepts_stale=True)).is_stale
-            return link
-
         wait = RETRY_FIRST_S
         while True:
             try:
-                await resolver.resolve(host, accepts_stale=True)  # a slow first lookup is no silent peer
-                link = await _connect_first(dial, report)
+                link = await self._connect(resolver, kind, peer, host, port)
             except OSError as error:
                 failure = reason_of(error)
                 wait = min(wait * 2, RETRY_MAX_S)
             else:
                 try:
-                    link.greet()
                     if await link.closed:
                         wait = RETRY_FIRST_S
                 finally:
                     link.transport.close()
                 failure = link.handshake_failure
-            report(failure)
+            if failure and kind is _Dialled:  # the link for probes fails for the same reasons
+                self.failures.add(peer, f"cannot connect to {peer} at {host}:{port}: {failure}")
             await asyncio.sleep(wait)
+
+    async def _connect(
+        self, resolver: Resolver, kind: type[_Dialled], peer: str, host: str, port: int
+    ) -> _Dialled:
+        """Make one attempt to connect to a peer. Raises OSError."""
+        found = await resolver.resolve(host, accepts_stale=True)
+        return await resolver.connect(
+            found,
+            port,
+            lambda ip: kind(self, peer, is_address_stale=found.is_stale),
+            timeout_s=HELLO_S,
+            context=self.dialling_tls,
+        )
 
     async def _keep_checking(self) -> None:
         while True:
@@ -358,12 +350,10 @@ class Links:
         answers would make a leader count it as alive, and so stay in office, although the leader cannot send
         it any entries.
         """
-        self.is_transferring = False
-        for each in (*self._dialled.values(), *self._probing.values(), *self._accepted):
-            if each.peer and each.measure_transfer():
-                self.is_transferring = True
-                self.patience.on_transfer(each.peer)
-            each.renew_limits()
+        advancing = [
+            link.measure_transfer() for link in (*self._dialled.values(), *self._accepted) if link.peer
+        ]
+        self.is_transferring = any(advancing)
         for peer, link in self._dialled.items():
             probing = self._probing.get(peer)
             inbound = self._sending_link(peer)
@@ -375,15 +365,13 @@ class Links:
                 inbound.count_silence(is_data_due=is_alive and is_confirming)
             link.check(is_data_due=is_alive)
             if link.missed >= MISSED_MAX and (is_confirming or not is_delivering(link.transport)):
-                self.events.on_dead_link(peer)  # however long the link is kept, a failover must not wait
-                if link.missed >= MISSED_MAX * link.stretch:
-                    link.time_out(f"it has not answered for {link.missed * CHECK_S:g} s")
+                link.transport.abort()
             if probing is not None:
                 probing.check(is_data_due=True)
                 # A large probe may block its connection, and is not needed while the failure is recent.
                 if peer in self.suspects and DEAD_LINK + peer not in self.failures.recent():
                     probing.send_large_probe()
-                if probing.missed >= PROBES_MISSED_MAX * probing.stretch:
+                if probing.missed >= PROBES_MISSED_MAX:
                     probing.transport.abort()
         for accepted in self._accepted:
             # Confirm any data. On a slow network, the peer's probe may wait for minutes behind a large frame.
@@ -739,36 +727,8 @@ def _of_size(
         yield some
 
 
-async def _connect_first(
-    dial: Callable[[], Coroutine[None, None, _Dialled]], report: Callable[[str], None]
-) -> _Dialled:
-    """Connect with `dial`, and report each `HELLO_S` seconds without an answer. Raises OSError.
-
-    On a slow link, only an old attempt can succeed. After a partition, a new attempt succeeds sooner, because
-    the kernel repeats the packets of an old one ever more rarely. So the first and the newest attempt race.
-    """
-    attempts = [asyncio.create_task(dial())]
-    try:
-        while True:
-            done, _ = await asyncio.wait(attempts, timeout=HELLO_S, return_when=asyncio.FIRST_COMPLETED)
-            if done:
-                return attempts.pop(attempts.index(done.pop())).result()
-            report("timed out")
-            if len(attempts) > 1:
-                _abandon(attempts.pop())
-            attempts.append(asyncio.create_task(dial()))
-    finally:
-        for attempt in attempts:
-            _abandon(attempt)
-
-
-def _abandon(attempt: asyncio.Task[_Dialled]) -> None:
-    if not (attempt.cancel() or attempt.cancelled() or attempt.exception()):
-        attempt.result().transport.close()
-
-
-def _notice_silence(sock: socket.socket, silent_s: int) -> None:
-    """Make the kernel close a connection after `silent_s` seconds without any TCP acknowledgement.
+def _notice_silence(sock: socket.socket) -> None:
+    """Make the kernel close a connection after `SILENT_S` seconds without any TCP acknowledgement.
 
     By default, TCP keeps retransmitting through a network failure for about 15 minutes, at growing intervals.
     When the network returns, the old connection may then stay idle for minutes, whereas a new one would work
@@ -776,7 +736,7 @@ def _notice_silence(sock: socket.socket, silent_s: int) -> None:
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if hasattr(socket, "TCP_USER_TIMEOUT"):
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, silent_s * 1000)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, SILENT_S * 1000)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, SILENT_S)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
 
@@ -784,8 +744,9 @@ def _notice_silence(sock: socket.socket, silent_s: int) -> None:
 class PeerLink(asyncio.Protocol):
     """Base class of a connection with another node. It performs the handshake, and dispatches the frames.
 
-    The other side may be a member of this cluster or a node of another shard. Both use the same handshake,
-    but `_check_member` and `_check_shard` apply different rules for who may connect.
+    The other side must identify itself within `HELLO_S` seconds. It may be a member of this cluster or a node
+    of another shard. Both use the same handshake, but `_check_member` and `_check_shard` apply different
+    rules for who may connect.
     """
 
     transport: asyncio.Transport
@@ -808,8 +769,6 @@ class PeerLink(asyncio.Protocol):
         """Whether any bytes have arrived since the last check of the links."""
         self.missed = 0
         """Number of checks since the last bytes arrived, at which the peer should have sent some."""
-        self.stretch = 0
-        """Factor by which the time limits of this connection are stretched; 0 until it is made."""
         self.error = ""
         """Why the connection was closed; empty while it is open, and after an orderly close."""
         self._undelivered = 0
@@ -828,48 +787,17 @@ class PeerLink(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         self.backlog = LinkBacklog(self.transport)
-        self._connected_s = clock.boot_s()
         sock = transport.get_extra_info("socket")
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.renew_limits()
-        limit_s = HELLO_S * self.stretch
-        self._hello_timer = asyncio.get_running_loop().call_later(
-            limit_s, self.time_out, f"it did not complete the handshake within {limit_s:g} s"
-        )
+        _notice_silence(sock)
+        self._hello_timer = asyncio.get_running_loop().call_later(HELLO_S, self._time_out)
 
-    @property
-    def _patience_name(self) -> str | None:
-        """Name of the other side in `Links.patience`; None for a stranger. Callers from shards share one."""
-        return wire.ANY_SHARD if self.is_with_shard else self.peer or None
-
-    def renew_limits(self) -> None:
-        """Adopt the current time limits for the other side.
-
-        A stranger may be a peer behind a slow link, and so gets the longest limits. `UNIDENTIFIED_MAX` keeps
-        strangers from piling up.
-        """
-        name = self._patience_name
-        stretch = FACTOR_MAX if name is None else self.links.patience.factor(name)
-        if stretch != self.stretch:
-            self.stretch = stretch
-            if not self.transport.is_closing():
-                with contextlib.suppress(OSError):  # with TLS, the socket closes before the transport
-                    _notice_silence(self.transport.get_extra_info("socket"), SILENT_S * stretch)
-
-    def time_out(self, why: str) -> None:
-        """Close the connection because it has exceeded a time limit."""
-        self.error = why
-        self._grow_patience()
+    def _time_out(self) -> None:
+        self.error = f"it did not complete the handshake within {HELLO_S:g} s"
         self.transport.abort()
-
-    def _grow_patience(self) -> None:
-        if (name := self._patience_name) is not None:
-            self.links.patience.on_timeout(name, self.stretch)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._stop_timer()
-        if isinstance(exc, TimeoutError):
-            self._grow_patience()
         if exc is not None and not self.error:
             self.error = reason_of(exc)
 
@@ -1073,9 +1001,6 @@ class PeerLink(asyncio.Protocol):
             self.peer = hello.node
         self._frames.trust()
         self._stop_timer()
-        if self.dialled and (name := self._patience_name) is not None:
-            self.links.patience.on_handshake(name, clock.boot_s() - self._connected_s)
-        self.renew_limits()
         self.links.on_identified(self)
         self._ready()
 
@@ -1141,18 +1066,13 @@ class _Dialled(PeerLink):
     def __init__(self, links: Links, wanted: str, *, is_address_stale: bool = False) -> None:
         super().__init__(links)
         self.wanted = wanted
-        self.is_address_stale = is_address_stale
+        self._is_address_stale = is_address_stale
         self.closed: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         """Future that resolves when the connection is closed: True if the peer had answered."""
 
-    @property
-    def _patience_name(self) -> str:
-        return self.wanted
-
-    def greet(self) -> None:
-        """Begin the handshake. Of several attempts to connect, only one may get this far."""
-        if not self.transport.is_closing():
-            self.transport.write(wire.hello(*self.mine[1:]))
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self.transport.write(wire.hello(*self.mine[1:]))
 
     def check(self, *, is_data_due: bool) -> None:
         """Count the last probe as missed if nothing has arrived since, and send the next one."""
@@ -1168,7 +1088,7 @@ class _Dialled(PeerLink):
         two apart, so the stranger would be mistaken for the peer with a new data directory.
         """
         super()._check_member(hello)
-        if self.is_address_stale and not self.links.has_met(self.wanted, hello.incarnation):
+        if self._is_address_stale and not self.links.has_met(self.wanted, hello.incarnation):
             raise wire.WireError(
                 f"a node with an unknown data directory answers at the last known address of {self.wanted}, "
                 "and DNS has not confirmed that address"
@@ -1224,8 +1144,10 @@ class _Probing(_Dialled):
         super()._on_busy_heartbeat(term)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        super().connection_lost(exc)
+        self._stop_timer()
         self.links.stops_probing(self.wanted, self)
+        if not self.closed.done():
+            self.closed.set_result(bool(self.peer))
 
 
 class _ToFounder(_Dialled):

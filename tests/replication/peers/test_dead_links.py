@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
-from typing import Any
 
 import pytest
 
 from ironkv.raft.messages import Append, Entry, EntryKind
-from ironkv.replication.peers import links, patience
+from ironkv.replication.peers import links
 from ironkv.system import failures
 from ironkv.testing import free_ports
 from tests.replication.peers.test_links import End, ends, run, until
@@ -32,17 +31,11 @@ class Relay:
         """Ports of the callers whose bytes are discarded."""
         self.pause_s = 0.0
         """Pause after each kilobyte."""
-        self.delay_s = 0.0
-        """Time for which a queue holds all bytes."""
         self.has_small_mtu = False
         """Whether a connection carries nothing more once a full kilobyte has arrived at once."""
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         caller = writer.get_extra_info("peername")[1]
-
-        def deliver(target: asyncio.StreamWriter, data: bytes) -> None:
-            if not target.is_closing():
-                target.write(data)
 
         async def copy(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
             with contextlib.closing(target), contextlib.suppress(OSError):
@@ -50,7 +43,7 @@ class Relay:
                     if self.has_small_mtu and len(data) == 1_000:
                         self.forgotten.add(caller)
                     if caller not in self.forgotten:
-                        asyncio.get_running_loop().call_later(self.delay_s, deliver, target, data)
+                        target.write(data)
                     await asyncio.sleep(self.pause_s)
 
         far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._port)
@@ -129,79 +122,6 @@ def test_a_slow_link_is_not_dead() -> None:
             await until(lambda: b.mail or a.downs, "the entry arrives")
             assert not a.downs
             await until(lambda: not (a.links.is_transferring or b.links.is_transferring), "both are idle")
-
-    run(test)
-
-
-def test_the_limits_grow_for_a_link_with_a_long_queue(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(links, "HELLO_S", 5 * CHECK_S)
-    monkeypatch.setattr(patience, "QUICK_S", CHECK_S)
-
-    async def test() -> None:
-        async with relayed() as (a, b, relay):
-            b.say("a")
-            relay.delay_s = 4 * CHECK_S
-            a.links._dialled["b"].transport.abort()
-            await until(lambda: len(a.ups) == 2, "a handshake is complete")
-            a.say("b")
-            await until(lambda: b.mail, "a message arrives")
-            assert a.links._dialled["b"].stretch > 1
-            relay.delay_s = 0.0
-            monkeypatch.setattr(patience, "CALM_S", CHECK_S)
-            a.links.patience.on_transfer("b")
-            await until(lambda: a.links._dialled["b"].stretch == 1, "the limits are normal again")
-
-    run(test)
-
-
-def test_the_limits_are_normal_once_a_handshake_is_quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise each partition would double the time that the next one needs to heal."""
-    monkeypatch.setattr(patience, "QUICK_S", 60.0)
-
-    async def test() -> None:
-        async with relayed() as (a, _, _):
-            a.links.patience.on_timeout("b", patience.FACTOR_MAX)
-            a.links._dialled["b"].time_out("a partition")
-            await until(lambda: len(a.ups) == 2, "the link is replaced")
-            assert a.links.patience.factor("b") == 1
-
-    run(test)
-
-
-def test_a_dead_link_is_reported_before_its_grown_limit() -> None:
-    async def test() -> None:
-        async with relayed() as (a, _, relay):
-            dead: list[str] = []
-            a.links.events.on_dead_link = dead.append
-            a.links.patience.on_timeout("b", patience.FACTOR_MAX)
-            relay.forget(a.links._dialled["b"])
-            await until(lambda: dead, "a leader could step down")
-            assert not a.downs
-
-    run(test)
-
-
-@pytest.mark.parametrize("winner", [0, 3])
-def test_the_first_attempt_to_connect_races_with_the_newest(
-    monkeypatch: pytest.MonkeyPatch, winner: int
-) -> None:
-    """The first one wins on a slow link, and the newest after a partition."""
-    monkeypatch.setattr(links, "HELLO_S", 0.01)
-
-    async def test() -> None:
-        attempts: list[asyncio.Future[Any]] = []
-        failures: list[str] = []
-
-        async def dial() -> Any:
-            attempts.append(mine := asyncio.get_running_loop().create_future())
-            if len(attempts) == 4:
-                attempts[winner].set_result("link")
-            return await mine
-
-        link: object = await links._connect_first(dial, failures.append)
-        assert link == "link"
-        assert failures == ["timed out"] * 3
-        assert sum(each.cancelled() for each in attempts) == 3
 
     run(test)
 

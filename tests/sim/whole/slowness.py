@@ -10,7 +10,6 @@ from collections.abc import Callable
 from itertools import permutations
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
-from unittest import mock
 
 from ironkv.raft.delivery import AWAY_TIMEOUTS
 from ironkv.storage.snapshots import transfer
@@ -25,10 +24,6 @@ if TYPE_CHECKING:
 STEP_MS: Final = 100.0
 ELECTION_SYNCS: Final = 40
 """Syncs within which a new leader must commit. One term takes about three, and a vote may be split."""
-QUEUES_MS: Final = (0.0, 0.0, 6_000.0, 12_000.0)
-ROUND_TRIPS_MAX: Final = 30
-QUEUED_FETCH_BYTES: Final = 20_000
-"""Size of a fetch behind a queue. The sizes that seeds draw would need minutes of simulated time."""
 VALUES: Final = 30
 VALUE_BYTES: Final = 4_000
 WASTE_MAX: Final = 1.2
@@ -68,10 +63,7 @@ def slow_disks(cluster: Cluster, leader: Computer, chance: Random) -> None:
 
 
 def slow_links(cluster: Cluster, leader: Computer, chance: Random) -> None:
-    """Let a follower catch up over slow links that break once. It mostly needs a snapshot.
-
-    A queue in front of the follower may also delay all packets for longer than a healthy link may be silent.
-    """
+    """Let a follower catch up over slow links that break once. It mostly needs a snapshot."""
     world = cluster.world
     assert leader.core is not None
     follower = cluster.computers[chance.choice(sorted(leader.core.other_voters))]
@@ -93,23 +85,14 @@ def slow_links(cluster: Cluster, leader: Computer, chance: Random) -> None:
     tcp = Tcp(cluster, chance)
     tcp.bytes_per_ms = chance.choice((20.0, 40.0))
     cluster.tell(f"{follower.name} catches up over links of {tcp.bytes_per_ms:g} kB/s")
-    reset_ms = chance.uniform(500, 3_000)
-    queue_ms = chance.choice(QUEUES_MS)
-    cluster.tell(f"packets to {follower.name} wait for {queue_ms:g} ms")
-    tcp.queue_ms = {(name, follower.name): queue_ms for name in cluster.names}
-    fetch_bytes = QUEUED_FETCH_BYTES if queue_ms else transfer.FETCH_BYTES
-    with tcp.applied(), mock.patch.object(transfer, "FETCH_BYTES", fetch_bytes):
-        world.after(reset_ms, lambda: tcp.reset_connections((leader.name, follower.name)))
-        limit_ms = 120_000 + ROUND_TRIPS_MAX * queue_ms
-        _await(cluster, lambda: machine.applied >= goal, limit_ms, f"{follower.name} does not catch up")
+    with tcp.applied():
+        world.after(chance.uniform(500, 3_000), lambda: tcp.reset_connections((leader.name, follower.name)))
+        _await(cluster, lambda: machine.applied >= goal, 120_000, f"{follower.name} does not catch up")
         world.run_until(world.now + 7_000)  # duplicates may still be on their way
     del persistence.on_snapshot_part
     size = sum(sizes[0] for sizes in arrived.values())
     carried = sum(map(sum, arrived.values()))
-    # The first fetch is repeated until the follower's wait has grown beyond the delay of the queue.
-    repeats = int(queue_ms / transfer.RETRY_MS).bit_length()
-    allowed = WASTE_MAX * size + repeats * (fetch_bytes + VALUE_BYTES)
-    must(carried <= allowed, f"a slow link has carried {carried} bytes for a snapshot of {size}")
+    must(carried <= WASTE_MAX * size, f"a slow link has carried {carried} bytes for a snapshot of {size}")
 
 
 def _leave_behind(cluster: Cluster, leader: Computer, follower: Computer, chance: Random) -> None:

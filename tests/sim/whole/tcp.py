@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import socket
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from functools import partial
@@ -33,7 +32,7 @@ PACKET_MAX: Final = 1_400
 """Bytes of the largest write that passes a path with a wrong MTU."""
 DELAY_MS: Final = 0.5
 TIMEOUT_MS: Final = 1000 * links.SILENT_S
-"""Default time after which the kernel closes a connection on which nothing is acknowledged."""
+"""Time after which the kernel closes a connection on which nothing is acknowledged."""
 
 Path = tuple[str, str]
 """Sender and receiver."""
@@ -57,11 +56,6 @@ class End(Socket):
         self._sent_at = 0.0
         """Time at which all written bytes have left."""
         self._arrives_at = 0.0
-        self._timeout_ms = TIMEOUT_MS
-
-    def setsockopt(self, *option: Any) -> None:
-        if option[:2] == (socket.IPPROTO_TCP, getattr(socket, "TCP_USER_TIMEOUT", None)):
-            self._timeout_ms = option[2]
 
     def get_extra_info(self, name: str) -> Any:
         return self if name == "socket" else None
@@ -80,12 +74,10 @@ class End(Socket):
         self.is_blocked |= path in tcp.cut or (path in tcp.narrow and len(data) > PACKET_MAX)
         if self.is_blocked or path[::-1] in tcp.cut:
             if not self.unacknowledged:
-                self.computer.later(self._timeout_ms, partial(self._lose, TimeoutError()))
+                self.computer.later(TIMEOUT_MS, partial(self._lose, TimeoutError()))
             self.unacknowledged += len(data)
         if self.is_blocked:
             return
-        if tcp.round_trip_ms(path) > self._timeout_ms:
-            self.computer.later(self._timeout_ms, self._give_up_if_impatient)
         step = PACKET_MAX if tcp.bytes_per_ms < inf else len(data)
         for at in range(0, len(data), step):
             packet = bytes(data[at : at + step])
@@ -93,13 +85,8 @@ class End(Socket):
             self._sent_at = max(self._sent_at, now) + len(packet) / tcp.bytes_per_ms
             self._carry(self._sent_at - now + DELAY_MS, partial(self.other._receive, packet))
 
-    def _give_up_if_impatient(self) -> None:
-        if self._tcp.round_trip_ms((self.computer.name, self.other.computer.name)) > self._timeout_ms:
-            self._lose(TimeoutError())
-
     def _carry(self, delay_ms: float, arrive: Callable[[], None]) -> None:
         world = self.computer.world
-        delay_ms += self._tcp.queue_ms.get((self.computer.name, self.other.computer.name), 0.0)
         self._arrives_at = max(self._arrives_at + 0.001, world.now + delay_ms)
         world.after(self._arrives_at - world.now, partial(self.other.computer.do, arrive))
 
@@ -121,9 +108,7 @@ class End(Socket):
         if self.is_swallowed:
             return
         if self.is_blocked or (self.computer.name, self.other.computer.name) in self._tcp.cut:
-            self._carry(
-                TIMEOUT_MS + self.other._timeout_ms, partial(self.other._lose, TimeoutError())
-            )  # by its keepalive
+            self._carry(2 * TIMEOUT_MS, partial(self.other._lose, TimeoutError()))  # by its keepalive
         else:
             self._carry(DELAY_MS, partial(self.other._lose, ConnectionResetError("reset")))
 
@@ -149,11 +134,6 @@ class Tcp:
         """Paths whose connections soon die silently."""
         self.bytes_per_ms = inf
         """Throughput of each connection."""
-        self.queue_ms: dict[Path, float] = {}
-        """Time for which a queue holds every packet of a path."""
-
-    def round_trip_ms(self, path: Path) -> float:
-        return self.queue_ms.get(path, 0.0) + self.queue_ms.get(path[::-1], 0.0)
 
     @contextlib.contextmanager
     def applied(self) -> Iterator[None]:
@@ -215,7 +195,6 @@ class Tcp:
         self._dialled.append(here)
         callee.do(partial(accepted.connection_made, there))
         dialled.connection_made(here)  # type: ignore[arg-type]
-        dialled.greet()
         if path in self._mortal:
             self._doom(here)
 

@@ -115,7 +115,6 @@ class ShardLinks:
             try:
                 while link.was_used and not link.closed.done():
                     link.was_used = False
-                    link.renew_limits()
                     await asyncio.wait([link.closed], timeout=IDLE_S)
             finally:
                 check.cancel()
@@ -144,9 +143,8 @@ class ShardLinks:
         resolver = self._links.resolver
         try:
             found = await resolver.resolve(host, accepts_stale=True)
-            timeout_s = HELLO_S * self._links.patience.factor(_target(link.wanted, address))
             await resolver.connect(
-                found, port, lambda ip: link, timeout_s=timeout_s, context=self._links.dialling_tls
+                found, port, lambda ip: link, timeout_s=HELLO_S, context=self._links.dialling_tls
             )
         finally:
             self._dialling -= 1
@@ -178,10 +176,6 @@ class _ToShard(PeerLink):
         self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.was_used = False
         self._waiting: bytearray | None = bytearray()
-
-    @property
-    def _patience_name(self) -> str:
-        return _target(self.wanted, self._address)
 
     def send(self, frame: bytes, *, is_published: bool) -> None:
         self.was_used = True

@@ -10,7 +10,7 @@ import pytest
 
 from ironkv.modules.shards.node import shard_links
 from ironkv.modules.shards.node.shard_links import ShardLinks
-from ironkv.replication.peers import links, patience
+from ironkv.replication.peers import links
 from ironkv.testing import free_ports
 from tests.replication.peers.test_links import End, until
 from tests.system.name_server import NameServer
@@ -49,32 +49,6 @@ async def exchange() -> list[bytes]:
 @pytest.mark.system
 def test_message_reaches_a_node_of_another_cluster_name() -> None:
     assert asyncio.run(exchange()) == [b"hello"]
-
-
-@pytest.mark.system
-@pytest.mark.parametrize("is_same_node", [False, True])
-def test_timeouts_do_not_stretch_the_limits_of_a_quick_link(
-    monkeypatch: pytest.MonkeyPatch, is_same_node: bool
-) -> None:
-    """The timeouts were those of a partition, or of another node that is frozen."""
-    monkeypatch.setattr(patience, "QUICK_S", 60.0 if is_same_node else 0.0)
-
-    async def test() -> None:
-        one, other = (End("n", {"n": port}) for port in free_ports(2))
-        one.links.shards = other.links.shards = inbox = Inbox()
-        await other.start()
-        address = ("127.0.0.1", other.port)
-        earlier = shard_links._ToShard(one.links, "n" if is_same_node else "frozen", address)
-        earlier.stretch = patience.FACTOR_MAX
-        earlier._grow_patience()
-        to_shards = ShardLinks(one.links)
-        to_shards.send("n", address, b"hello")
-        await until(lambda: inbox.arrived, "the message arrives")
-        assert to_shards._to["n", address].stretch == 1
-        await to_shards.close()
-        await other.links.close()
-
-    asyncio.run(test())
 
 
 @pytest.mark.system
