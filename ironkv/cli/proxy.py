@@ -98,6 +98,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     option = parser.add_argument_group("clients").add_argument
     option("--bind", default="127.0.0.1 -::1", help="addresses to listen on (default: 127.0.0.1 -::1)")
     option("--port", type=port, default=6379, help="port for clients, 0 for none (default: 6379)")
+    option(
+        "--fail-fast-port",
+        type=port,
+        default=0,
+        metavar="PORT",
+        help="second port, for web processes: in an outage, requests get CLUSTERDOWN there instead of "
+        "waiting. With --tls-port, this port has TLS, too",
+    )
     option("--unixsocket", default="", metavar="PATH", help="Unix socket for clients")
     option(
         "--unixsocketperm",
@@ -218,6 +226,8 @@ def run(options: argparse.Namespace) -> int:
     nodes = _nodes(options)
     if not (options.port or options.tls_port or options.unixsocket):
         raise WrongUsage("the proxy needs --port, --tls-port or --unixsocket")
+    if options.fail_fast_port and options.fail_fast_port in (options.port, options.tls_port):
+        raise WrongUsage("--fail-fast-port must differ from --port and --tls-port")
     if options.replace and not socket_handover.IS_SUPPORTED:
         raise WrongUsage("--replace needs Linux")
     log_format.begin(options.log_level, options.log_format)
@@ -236,6 +246,7 @@ def run(options: argparse.Namespace) -> int:
         options.protected_mode == "yes",
         _name(options),
         options.ordered,
+        options.fail_fast_port,
     )
     ports = ProxyPorts(
         options.bind, options.port, options.tls_port, options.unixsocket, options.unixsocketperm,

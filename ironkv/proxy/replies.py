@@ -107,6 +107,14 @@ def no_leader(problems: str) -> bytes:
     ).wire
 
 
+def no_commit(leader: str, wait_s: float) -> bytes:
+    """Return the error for a request that was not sent, because the leader cannot commit."""
+    return errors.NotAvailable(
+        f"CLUSTERDOWN the leader is {leader}, but it has committed no write for {wait_s:.0f} s: the disks "
+        "of a majority are too slow, or a follower must catch up first"
+    ).wire
+
+
 def unreachable_leader(leader: str, failure: str) -> bytes:
     """Return the error for a request that was not sent, because of `failure`: `cannot connect to …`."""
     return errors.NotAvailable(f"CLUSTERDOWN the leader is {leader}, but the proxy {failure}").wire

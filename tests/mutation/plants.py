@@ -2648,6 +2648,13 @@ PLANTS: Final = (
         HELD_WRITES,
     ),
     Plant(
+        "outage: the fail-fast port fails a write that may have run",
+        "proxy/client/dispatcher.py",
+        "bool(self._requests) and not backend.is_busy",
+        "bool(self._requests)",
+        ("tests/proxy/test_fail_fast.py",),
+    ),
+    Plant(
         "outage: the proxy refuses the new connection of a worker",
         "proxy/client/dispatcher.py",
         "if not self._client.id and not self._proxy.has_found_cluster:",

@@ -19,10 +19,11 @@ class End:
 
     peer: End
 
-    def __init__(self, protocol: Any, post: Post, host: str = "127.0.0.1") -> None:
+    def __init__(self, protocol: Any, post: Post, host: str = "127.0.0.1", port: int = 7000) -> None:
         self.protocol = protocol
         self._post = post
         self._host = host
+        self._port = port
         self.is_open = True
         self.is_cut = False
         """Whether nothing arrives here, as in a partition."""
@@ -38,7 +39,8 @@ class End:
         self._is_full = self._has_ended = self._is_posted = False
 
     def get_extra_info(self, name: str) -> Any:
-        return {"socket": Socket(), "peername": (self._host, 5555), "sockname": ("10.0.0.1", 7000)}.get(name)
+        known = {"socket": Socket(), "peername": (self._host, 5555), "sockname": ("10.0.0.1", self._port)}
+        return known.get(name)
 
     def set_protocol(self, protocol: Any) -> None:
         self.protocol = protocol

@@ -277,3 +277,23 @@ def test_a_proxy_keeps_its_clients_when_its_cluster_gets_shards() -> None:
         shards.found(leader)
         assert client.mset({"a": 1, "b": 2})
         assert (client.dbsize(), client.client_id()) == (2, identity)
+
+
+@pytest.mark.system
+@pytest.mark.slow
+def test_the_fail_fast_port_has_the_tls_of_the_first_port(tmp_path: Path) -> None:
+    authority = Authority(tmp_path / "authority")
+    mine = authority.files("localhost")
+    port, fail_fast_port = free_ports(2)
+    with (
+        Server() as server,
+        proxy(
+            "--port", 0, "--tls-port", port, "--fail-fast-port", fail_fast_port, "--tls-auth-clients", "no",
+            "--tls-cert-file", mine.certificate, "--tls-key-file", mine.key, f"127.0.0.1:{server.port}",
+        ),
+        redis.Redis("localhost", fail_fast_port, ssl=True, ssl_ca_certs=mine.authority, retry=None) as site,
+    ):  # fmt: skip
+        assert site.incr("n") == 1
+        server.kill()
+        with pytest.raises(redis.exceptions.ClusterDownError, match="the proxy finds no leader"):
+            site.get("n")

@@ -25,7 +25,7 @@ from tests.modules.shards.node.test_disabling import disable
 from tests.modules.shards.node.virtual import Shard, Shards
 from tests.proxy.sharded import RoutingProxy
 from tests.proxy.test_restoring import make_busy
-from tests.proxy.virtual import Application
+from tests.proxy.virtual import FAIL_FAST_PORT, Application
 
 pytestmark = pytest.mark.extended
 
@@ -327,6 +327,37 @@ def test_a_waiting_request_fails_once_a_later_one_is_for_a_healthy_shard(made: S
     lose(stage, stage.second)
     assert stage.ask(first, ms=1_000) == []
     assert codes(stage.ask("INCR b")) == ["-CLUSTERDOWN", 1]
+
+
+@pytest.mark.parametrize("is_lost", [True, False], ids=["no leader", "hanging disk"])
+def test_the_fail_fast_port_refuses_only_the_shard_in_the_outage(stage: Stage, is_lost: bool) -> None:
+    site = stage.proxy.client(port=FAIL_FAST_PORT)
+    assert stage.ask("MSET a 1 b 1", app=site) == [OK]
+    if is_lost:
+        lose(stage, stage.second)
+    else:
+        stage.second.automatic_disk = False
+        stage.ask("SET {a}first 1")
+    stage.shards.advance(4_000)
+    assert codes(stage.ask("INCR a", "INCR b", "INCR a", app=site, ms=50)) == [
+        "-CLUSTERDOWN",
+        2,
+        "-CLUSTERDOWN",
+    ]
+    assert codes(stage.ask("INCR a", app=site, ms=50)) == ["-CLUSTERDOWN"]
+    assert stage.ask("INCR b", app=stage.proxy.client(port=FAIL_FAST_PORT), ms=50) == [3]
+
+
+def test_a_pipeline_for_several_shards_is_dropped_while_one_of_them_cannot_commit(stage: Stage) -> None:
+    assert stage.ask("MSET a 1 b 1") == [OK]
+    stage.second.automatic_disk = False
+    stage.ask("SET {a}first 1", app=stage.proxy.client(), ms=1_500)
+    assert stage.ask("INCR b", "INCR a", ms=2_000) == [2]
+    stage.app.end.write_eof()
+    stage.shards.advance(500)
+    assert stage.app.is_closed
+    stage.second.automatic_disk = True
+    assert stage.ask("INCR a", app=stage.proxy.client()) == [2]
 
 
 def test_a_shared_connection_keeps_serving_the_healthy_shard(made: Shards) -> None:

@@ -19,6 +19,8 @@ from tests.node.virtual import Cluster, Error, VirtualNode
 from tests.proxy.sockets import End, joined
 
 FIRST_PORT = 7000
+PORT = 6379
+FAIL_FAST_PORT = 6380
 
 
 class VirtualProxy:
@@ -49,7 +51,7 @@ class VirtualProxy:
         self.routes = routes or {}
         """Functions that return the node behind a port, in place of the member that has it."""
         options.setdefault("nodes", (NodeAddress("10.0.0.1", seed),))
-        self.proxy = ProxyCore(ProxyOptions(**options), self)
+        self.proxy = ProxyCore(ProxyOptions(fail_fast_port=FAIL_FAST_PORT, **options), self)
         self.proxy.start()
         cluster.advance(300)
 
@@ -127,18 +129,18 @@ class VirtualProxy:
         self.cluster.elect()
         self.cluster.advance(200)
 
-    def client(self, host: str = "127.0.0.1") -> Application:
-        return Application(self, host)
+    def client(self, host: str = "127.0.0.1", port: int = PORT) -> Application:
+        return Application(self, host, port)
 
 
 class Application(asyncio.Protocol):
     """A client of the proxy."""
 
-    def __init__(self, proxy: VirtualProxy, host: str) -> None:
+    def __init__(self, proxy: VirtualProxy, host: str, port: int = PORT) -> None:
         self._cluster = proxy.cluster
         self.connection = ProxyClient(proxy.proxy).socket
         self.end = End(self, proxy.post)
-        theirs: Any = End(self.connection, proxy.post, host)
+        theirs: Any = End(self.connection, proxy.post, host, port)
         joined(self.end, theirs)
         self.received = bytearray()
         self._reader = hiredis.Reader(replyError=Error, notEnoughData=...)

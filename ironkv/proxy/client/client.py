@@ -204,6 +204,16 @@ class ProxyClient(ClientPart):
         is_blocked = self._queue.is_blocked or (wave is not None and wave.is_blocked)
         return is_blocked and not self._queue.is_amid_pipeline
 
+    def _may_parse(self) -> bool:
+        """Return whether to parse the client's input, which normally needs a leader that has accepted it.
+
+        Until then the parser would refuse large requests, because nobody knows whether the client needs a
+        password. On the fail-fast port, the requests are about to be refused anyway.
+        """
+        if self._client.id:
+            return True
+        return self._socket.fails_fast and self._dispatcher.waits_for_outage(self._backends.current.shard)
+
     def advance(self) -> None:
         """Send the client's next requests, or do whatever else is possible, until the client has to wait.
 
@@ -237,6 +247,9 @@ class ProxyClient(ClientPart):
                 self._backends.resume()
             backend = self._backends.current
             if backend.in_flight:
+                if socket.fails_fast and self._dispatcher.abandon_reads(backend):
+                    socket.flush()
+                    continue
                 if not backend.is_running:  # a SUBSCRIBE behind a blocked command may never come
                     self._proxy.end_subscribing(self)
                 if socket.ending and self._queue.is_blocked:
@@ -247,12 +260,11 @@ class ProxyClient(ClientPart):
             if self._proxy.subscribing and not (self._requests or self._queue.has_unparsed_subscribe):
                 self._proxy.end_subscribing(self)  # a busy client may not come to rest for seconds
 
-            # 3. Refill the queue, but not before a leader has accepted the client. Until then the parser
-            # would refuse large requests, because nobody knows whether the client needs a password.
+            # 3. Refill the queue.
             if socket.is_gathering and not self._requests:
                 return
             parser = socket.parser
-            if not self._requests and (socket.has_input or not parser.idle) and self._client.id:
+            if not self._requests and (socket.has_input or not parser.idle) and self._may_parse():
                 self._queue.refill()
                 if socket.is_half_closed:  # for example, the client has come and gone during an election
                     self.on_leave()
@@ -262,7 +274,7 @@ class ProxyClient(ClientPart):
                 if not self._dispatcher.dispatch():
                     return
             elif parser.error:
-                socket.close(parser.error.wire)
+                socket.close(parser.error.wire if self._client.id else backend.reason_for_timeout())
             elif (socket.ending or socket.blocks_until is not None) and not socket.has_input:
                 socket.close()
             elif backend.stage is not READY:

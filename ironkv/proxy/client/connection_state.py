@@ -47,8 +47,9 @@ class OpenTransaction:
 
     def add(self, command: Command | None, args: Args) -> None:
         """Remember a request that was answered with QUEUED."""
-        self.requests.append(args)
-        self.memory += ARGUMENT_BYTES * len(args) + sum(map(len, args))
+        if not self.flaw:  # else it can never run, and its client may be a stranger on the fail-fast port
+            self.requests.append(args)
+            self.memory += ARGUMENT_BYTES * len(args) + sum(map(len, args))
         if command is not None and command.changes_connection:
             self.changes_connection = True
         if command is not None and is_relied_on(command):

@@ -303,7 +303,7 @@ class _ProxyProcess:
         """Open the ports, and accept clients until the proxy is to stop."""
         listener = None
         try:
-            opened = await _open(self._ports, sockets)
+            opened = await _open(self._ports, self._proxy.options.fail_fast_port, sockets)
             # systemd would start a replaced proxy again, and both would accept clients.
             if socket_handover.IS_SUPPORTED and not systemd.is_supervised():
                 listener = socket_handover.open_handover_socket(name, sockets)
@@ -429,7 +429,7 @@ class _OpenedPorts:
     """Addresses for clients, for the log."""
 
 
-async def _open(ports: ProxyPorts, sockets: ListeningSockets) -> _OpenedPorts:
+async def _open(ports: ProxyPorts, fail_fast_port: int, sockets: ListeningSockets) -> _OpenedPorts:
     """Open or inherit all ports, without accepting connections yet. Raises OSError."""
     opened = _OpenedPorts()
     if ports.port and ports.port != ports.tls_port:
@@ -437,6 +437,10 @@ async def _open(ports: ProxyPorts, sockets: ListeningSockets) -> _OpenedPorts:
     if ports.tls_port:
         opened.encrypted, addresses = await sockets.tcp("--tls-port", ports.bind, ports.tls_port)
         opened.addresses += [f"{address} (TLS)" for address in addresses]
+    if fail_fast_port:
+        listening, addresses = await sockets.tcp("--fail-fast-port", ports.bind, fail_fast_port)
+        (opened.encrypted if ports.tls_port else opened.plain).extend(listening)
+        opened.addresses += [f"{address} (fail-fast)" for address in addresses]
     if ports.unixsocket:
         opened.plain.append(sockets.unix(ports.unixsocket, ports.unixsocketperm))
         opened.addresses.append(ports.unixsocket)

@@ -1,0 +1,146 @@
+"""In an outage, the proxy's fail-fast port refuses each request that would wait and has had no effect."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+
+from ironkv.request_rules.outage import FAILOVER_S, READ_S
+from tests.node.virtual import Maker
+from tests.proxy.test_outages import SCRIPT, Outage
+from tests.proxy.virtual import FAIL_FAST_PORT
+
+pytestmark = pytest.mark.extended
+
+OUTAGE_MS = 1000 * FAILOVER_S + 1_000
+DOWN = "-CLUSTERDOWN"
+
+
+class Site(Outage):
+    """A cluster whose client is connected to the fail-fast port, and one of the two kinds of outage."""
+
+    def __init__(self, make_cluster: Maker, fault: str) -> None:
+        super().__init__(make_cluster, "proxy", timeout_ms=10_000)
+        assert self.proxy is not None
+        self.worker = self.client
+        self.connect = partial(self.proxy.client, port=FAIL_FAST_PORT)
+        self.client = self.connect()
+        self._fault = fault
+
+    def fail(self, ms: float = OUTAGE_MS) -> None:
+        if self._fault == "no majority":
+            self.begin()
+            self.cluster.advance(ms)
+        else:
+            self.hang_disks(ms)
+
+    def recover(self) -> list[object]:
+        return self.end() if self._fault == "no majority" else self.release_disks()
+
+
+@pytest.fixture(params=["no majority", "hanging disks"])
+def site(make_cluster: Maker, request: pytest.FixtureRequest) -> Site:
+    return Site(make_cluster, request.param)
+
+
+@pytest.mark.parametrize("is_new", [False, True], ids=["pooled", "new connection"])
+def test_each_write_is_refused_immediately_and_has_no_effect(site: Site, is_new: bool) -> None:
+    assert site.read("RPUSH jobs j") == 1
+    site.fail()
+    if is_new:
+        site.client = site.connect()
+    assert site.codes("INCR n", "INCR n", ms=0) == [DOWN, DOWN]
+    assert site.codes(SCRIPT, ms=0) == [DOWN]
+    assert site.codes("BLPOP jobs 0", ms=0) == [DOWN]
+    assert site.codes("MULTI", "INCR n", "EXEC", ms=100) == [b"OK", b"QUEUED", "-EXECABORT"]
+    assert site.codes(ms=12_000) + site.recover() == []
+    assert site.codes("INCR n", "LLEN jobs", ms=500) == [1, 1]
+
+
+def test_the_first_port_keeps_waiting(site: Site) -> None:
+    site.fail()
+    site.worker.send("INCR n")
+    assert site.codes("INCR n") == [DOWN]
+    site.recover()
+    assert site.worker.take() == [1]
+
+
+def test_a_request_from_before_the_outage_is_refused_when_the_outage_begins(site: Site) -> None:
+    site.fail(1_500)
+    assert site.codes("INCR n", ms=1_000) == []
+    assert site.codes(ms=1_500) == [DOWN]
+    site.recover()
+    assert site.read("GET n") is None
+
+
+def test_a_write_in_flight_keeps_waiting(site: Site) -> None:
+    site.cluster.automatic_disk = False
+    site.client.send("INCR n")
+    site.fail()
+    assert site.codes() == []
+    site.cluster.automatic_disk = True
+    assert site.recover() == [1]
+    assert site.read("GET n") == b"1"
+
+
+def test_a_transaction_that_the_outage_interrupts_fails_as_a_whole(site: Site) -> None:
+    assert site.codes("MULTI", "INCR a", ms=100) == [b"OK", b"QUEUED"]
+    site.fail()
+    assert site.codes("INCR b", ms=100) == [b"QUEUED"]
+    site.recover()
+    assert site.codes("INCR c", "EXEC", ms=500) == [b"QUEUED", "-EXECABORT"]
+    assert site.read("EXISTS a b c") == 0
+
+
+def test_a_refused_select_closes_the_connection(make_cluster: Maker) -> None:
+    site = Site(make_cluster, "no majority")
+    site.fail()
+    site.client = site.connect()
+    assert site.codes("SELECT 1", "SET k new", ms=0)[0] == DOWN
+    assert site.is_closed
+    site.recover()
+    assert site.read("GET k") == b"v"
+
+
+def test_a_large_request_before_any_login_gets_the_cause(make_cluster: Maker) -> None:
+    site = Site(make_cluster, "no majority")
+    site.fail()
+    site.client = site.connect()
+    assert site.codes("SET k " + "x" * 100_000, ms=0) == [DOWN]
+
+
+def test_a_stranger_cannot_fill_the_memory_with_a_transaction(make_cluster: Maker) -> None:
+    site = Site(make_cluster, "no majority")
+    assert site.proxy is not None
+    site.fail()
+    site.client = site.connect()
+    site.codes("MULTI", ms=0)
+    for _ in range(20):
+        site.codes(*["SET k " + "x" * 10_000] * 10, ms=0)
+    assert site.proxy.proxy.memory < 1 << 20
+
+
+def test_reads_are_served_while_the_disks_hang_unless_they_need_an_entry(make_cluster: Maker) -> None:
+    site = Site(make_cluster, "hanging disks")
+    assert site.read("SET soon 1 PX 2000") == b"OK"
+    site.fail()
+    assert site.codes("GET k", ms=0) == [b"v"]
+    assert site.codes("GET soon", ms=1000 * READ_S + 100) == [DOWN]
+    assert site.codes("GET k", ms=200) == [b"v"]
+    [error] = site.client.ask("INCR n")
+    assert error.startswith("-CLUSTERDOWN the leader is node1, but it has committed no write for 4 s")
+
+
+@pytest.mark.parametrize("is_frozen", [False, True], ids=["killed", "frozen"])
+def test_an_ordinary_failover_is_invisible(make_cluster: Maker, is_frozen: bool) -> None:
+    site = Site(make_cluster, "none")
+    if is_frozen:
+        site.cluster.nodes["node1"].pause()
+    else:
+        site.kill("node1")
+    clients = []
+    for _ in range(20):
+        clients.append(site.connect().send("INCR n"))
+        site.cluster.advance(250)
+    assert sorted(client.take() for client in clients) == [[number] for number in range(1, 21)]
