@@ -2746,6 +2746,13 @@ PLANTS: Final = (
         ("tests/server/test_noop_writes.py",),
     ),
     Plant(
+        "an attempt that serves nobody is repeated without end",
+        "features/blocking/blocking.py",
+        "if waiter.has_tried_since_last_change:",
+        "if False:",
+        ("tests/features/blocking/test_many_waiters.py",),
+    ),
+    Plant(
         "a blocking pop skips its first attempt without a lease, or behind its client's writes",
         "features/blocking/blocking.py",
         " and self.server.writes.may_skip_log(waiter.client)",

@@ -18,6 +18,10 @@ elements (`waiter_queue`). There is no upper limit on that number, because Redis
 it can before it runs the next command. A waiter has at most one attempt in progress. With two, it could pop
 two elements, and one would be lost.
 
+An attempt that finds nothing is repeated only after one of the waiter's keys has changed. The number of
+elements in a key is only an estimate of whom the key can serve. Without this rule, a command that needs three
+elements of a list of two would add attempts to the log without end.
+
 XREAD does not write, so its attempts are not logged. It reads the new stream entries once they are applied.
 A client that has sent READONLY can also block in XREAD on a follower. If there are many readers or large
 entries, the readers are served in portions (`pacing`).
@@ -90,6 +94,7 @@ class Blocking(Feature, Observer):
         self.queues: dict[Key, dict[Interest, WaiterQueue]] = {}
         """Queues of waiters by key. No queue is empty, and a key without waiters is not in it."""
         self._tickets = count()
+        """Rising numbers that order the arrivals of waiters, their attempts and the changes of keys."""
         self._changed: dict[Key, None] = {}
         """Changed keys that have waiters, in the order of the changes."""
         self._ready: dict[WaiterQueue, None] = {}
@@ -205,6 +210,8 @@ class Blocking(Feature, Observer):
         is_full = group.proposals.open_batch.work >= FOLLOWING_NS
         if follows and (not isinstance(cost, Cost) or (cost.work and is_full)):
             return
+        if waiter.queued:  # before that, nobody notes the changes of its keys
+            waiter.attempted_at = next(self._tickets)
         if isinstance(cost, Cost):
             waiter.item = args
             group.submit(waiter, [args], cost, waiter.database)
@@ -485,8 +492,9 @@ class Blocking(Feature, Observer):
             return
         ready = self._ready
         for db_key in self._changed:
-            if db_key in self.queues:
-                ready.update(dict.fromkeys(self.queues[db_key].values()))
+            for queue in self.queues.get(db_key, {}).values():
+                queue.changed_at = next(self._tickets)
+                ready[queue] = None
         self._changed = {}
         self._ready = {}
         for queue in ready:
@@ -510,6 +518,8 @@ class Blocking(Feature, Observer):
                     left = queue.available(self.keyspace)
                 if left <= 0:
                     return
+                if waiter.has_tried_since_last_change:
+                    continue
                 if waiter.type_name == b"stream" and self._pacing.holds_back(waiter.keys):
                     queue.is_postponed = True
                     queue.may_follow = False

@@ -41,13 +41,15 @@ class Interest(NamedTuple):
 class WaiterQueue:
     """Waiters with the same interest in one key, in the order in which they began to wait."""
 
-    __slots__ = ("_idle_from", "interest", "is_postponed", "key", "may_follow", "waiters")
+    __slots__ = ("_idle_from", "changed_at", "interest", "is_postponed", "key", "may_follow", "waiters")
 
     def __init__(self, key: Key, interest: Interest) -> None:
         self.key = key
         self.interest = interest
         self.waiters: list[Waiter] = []
         """Sorted by `Waiter.ticket`."""
+        self.changed_at = 0
+        """Ticket of the last change of the key, or 0 if there was none since the queue was created."""
         self.is_postponed = False
         """Whether the key has something for these waiters, but `pacing` holds them back."""
         self.may_follow = True
@@ -88,7 +90,7 @@ class WaiterQueue:
 
         The result is infinite if every waiter can be answered. That happens when XREAD has new entries,
         because reading does not consume them, and when a consumer group was deleted, because all its
-        consumers get an error.
+        consumers get an error. A result that is too high only costs an attempt that finds nothing.
         """
         index, key = self.key
         type_name, group_name, after_id = self.interest

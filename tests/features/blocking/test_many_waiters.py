@@ -14,6 +14,9 @@ from ironkv.features.blocking.blocking import Blocking
 from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.blocking.waiter_queue import WaiterQueue
 from ironkv.replication.writes import proposals
+from ironkv.state.commands.lists.lists import list_at
+from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.types.lists import List
 from tests.node.virtual import Client, Maker, VirtualNode
 from tests.profiles import scaled
 
@@ -266,3 +269,25 @@ def test_attempt_behind_a_script_leaves_no_bytes_in_flight(leader: VirtualNode) 
     leader.client().call(b"EVAL", b"redis.call('RPUSH', 'k', 'a')", b"0")
     assert replies(clients) == [[b"k", b"a"]]
     assert leader.proposals.in_flight.bytes == 0
+
+
+def test_an_attempt_that_serves_nobody_is_repeated_only_after_a_change(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """BLPOP stands in for a command that needs two elements, as a blocking LMOVEM with EXACTLY 2 would."""
+    attempts = []
+
+    def list_of_two(db: Database, key: bytes) -> List | None:
+        attempts.append(key)
+        items = list_at(db, key)
+        # The limit ends the test if the attempts are repeated without end.
+        return items if items and (len(items) >= 2 or len(attempts) > 100) else None
+
+    monkeypatch.setattr("ironkv.state.commands.blocking.list_at", list_of_two)
+    waiting = block(leader, ["BLPOP k 0"])
+    leader.client().ask("RPUSH k a")
+    waiting += block(leader, ["BLPOP k 0"])
+    assert replies(waiting) == [None, None]
+    assert len(attempts) <= 4
+    leader.client().ask("RPUSH k b")
+    assert replies(waiting) == [[b"k", b"a"], None]
