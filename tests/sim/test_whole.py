@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -15,7 +16,7 @@ from ironkv.features.tracking.tracked_client import TrackedClient
 from tests.programs import REDIS
 from tests.sim.checks import Violation
 from tests.sim.whole import knobs, liveness, scenes, seeds, troubles
-from tests.sim.whole.bystanders import AS_GUEST
+from tests.sim.whole.bystanders import AS_GUEST, WITH_KEYS, WITHOUT_KEYS, requests_of
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.clients import Client
 from tests.sim.whole.cluster import Cluster, place
@@ -42,6 +43,14 @@ def simulate(*words: str, hash_seed: str = "0") -> str:
     )
     assert done.returncode == 0, done.stdout[-3_000:] + done.stderr
     return done.stdout
+
+
+def test_the_scenes_send_only_commands_that_exist() -> None:
+    for scene in (*scenes.SCENES, *scenes.LATER_SCENES, *scenes.COSTLY, *WITH_KEYS, *WITHOUT_KEYS):
+        for step in re.split(r"\|| & ", scene):
+            requests_of(re.sub(r"^ *[A-DX]:", "", step))
+    with pytest.raises(Violation, match="unknown command: BLMOVEM"):
+        requests_of("BLMOVEM @l @m LEFT LEFT 1")
 
 
 def test_each_drawn_constant_exists() -> None:

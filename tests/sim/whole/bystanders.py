@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.features.health.exchange import GatheredFacts
 from ironkv.node.http.findings import verdict_of
+from ironkv.state.commands.table import command_named
 from ironkv.storage.snapshots.store import KEY
 from tests.sim.checks import must
 from tests.sim.whole.callers import Caller, Wire, encode
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from tests.sim.whole.serial_clients import SerialClients
 
 BYSTANDERS: Final = 3
+UNKNOWN_ON_PURPOSE: Final = "NOPE"
 _CALL: Final = 'EVAL "return redis.call(unpack(ARGV))" 0'
 _USER: Final = "ACL SETUSER guest reset on >secret ~own:* %R~s* &news +@all -flushall -flushdb -swapdb"
 AS_GUEST: Final = "ECHO auth; AUTH guest secret"
@@ -121,12 +123,28 @@ WITH_KEYS: Final = (
 
 
 @cache
-def _requests(step: str) -> list[list[str]]:
+def requests_of(step: str) -> list[list[str]]:
     requests: list[list[str]] = []
     for each in filter(str.strip, step.split(";")):
         times, request = repeated.groups() if (repeated := re.match(r"\s*(\d+)\*(.*)", each)) else (1, each)
-        requests += [request.split() if "!raw" in request else shlex.split(request)] * int(times)
+        words = request.split() if "!raw" in request else shlex.split(request)
+        _check_known(words)
+        requests += [words] * int(times)
     return requests
+
+
+def _check_known(words: list[str]) -> None:
+    """Fail unless the node has this command. An actor ignores errors, so it would test nothing unnoticed."""
+    if words[0] == "!console":
+        words = words[1:]
+    elif words[:3] == shlex.split(_CALL):
+        words = words[3:]
+    if words[0].startswith("!") or words[0] == UNKNOWN_ON_PURPOSE:
+        return
+    command = command_named(words[0].upper().encode())
+    if command is not None and command.subcommands and len(words) > 1:
+        command = command.subcommands.get(words[1].upper().encode())
+    must(command is not None, f"the simulation sends an unknown command: {' '.join(words[:2])}")
 
 
 def _check_judgment(gathered: GatheredFacts) -> None:
@@ -168,7 +186,7 @@ class Actor(Caller):
         self._is_confined |= bool(self._must_hear)
         if self.computer is not None:
             self.cluster.tell(f"{self.name} → {self.computer.name} {step}")
-            if (data := b"".join(map(self._do, _requests(step)))) and self._transport is not None:
+            if (data := b"".join(map(self._do, requests_of(step)))) and self._transport is not None:
                 self._transport.send(data)
 
     def _do(self, words: list[str]) -> bytes:

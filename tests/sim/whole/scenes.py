@@ -63,7 +63,7 @@ SCENES: Final = (
     "C: RPUSH @l a & A: !gone",
     "C: RPUSH @l a & A: BLPOP @l 0.001 & A: !end | B: DEL @l; BLPOP @l 0.02 | C: RPUSH @l a; DEL @l | |",
     "A: DEL @l @m; BLMOVE @l @m LEFT LEFT 1 | B: BLMOVE @m @l LEFT LEFT 1 | C: SET @m x; RPUSH @l a | "
-    "C: DEL @m; RPUSH @m a | B: BLMPOP 1 2 @l @m LEFT COUNT 2 & A: BLMOVEM @l @m LEFT LEFT 1 | "
+    "C: DEL @m; RPUSH @m a | B: BLMPOP 1 2 @l @m LEFT COUNT 2 & A: BLMOVE @l @m LEFT LEFT 1 | "
     "D: RPUSH @l a b",
     f"A: DEL @l; BLPOP @l 1 | C: MULTI; RPUSH @l a; SELECT 5; RPUSH @l b; EXEC | A: BLPOP @l 1 | "
     f"D: EVAL {_LONG} RPUSH @l a & B: BLPOP @l 0.1 | |",
