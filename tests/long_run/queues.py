@@ -6,8 +6,7 @@ import contextlib
 import math
 import threading
 import time
-from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from random import Random
 from typing import Any, Final, NamedTuple
@@ -29,6 +28,10 @@ They count from the end of a long script, during which no worker can make progre
 """
 LOST: Final = "lost"
 REPEATED: Final = "repeated"
+NEAR_JOBS: Final = 2 * BATCH
+"""Most jobs between the newest finished job and a job in a worker's hand. A batch arrives in any order."""
+REPEAT_WITHIN_S: Final = 1_200.0
+"""Seconds in which a job that an error has hit runs again. RQ looks for such jobs every ten minutes."""
 KEPT_JOBS: Final = 100
 """Completed jobs that BullMQ keeps when it removes the others."""
 
@@ -76,16 +79,30 @@ def payload_of(number: int) -> str:
     return f"{number} {chance.randbytes(size).hex()[:size]}"
 
 
+class Excuse(NamedTuple):
+    """Allows one of `jobs` to be `LOST` or `REPEATED`, because a worker had it in hand at an error.
+
+    The error does not name the job, so `jobs` has those that were at the head of the queue at that moment.
+    """
+
+    fate: str
+    jobs: range
+    expires_at: float
+
+
 class JobLedger:
     """The fate of each job of one queue. Any thread may use it."""
 
-    def __init__(self, library: QueueLibrary, recorder: Recorder) -> None:
+    def __init__(
+        self, library: QueueLibrary, recorder: Recorder, clock: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._clock = clock
         self._library = library
         self._recorder = recorder
         self._lock = threading.Lock()
         self._is_done: list[bool] = []
-        self._excused = Counter[str]()
-        """Jobs that may still be `LOST` or `REPEATED`, because a worker had them when it got an error."""
+        self._excuses: list[Excuse] = []
+        self._newest_done = 0
         self.waiting: set[int] = set()
         """Numbers of the accepted jobs that no worker has reported yet."""
         self.done = 0
@@ -106,10 +123,11 @@ class JobLedger:
             if number >= len(self._is_done) or payload != payload_of(number):
                 self._recorder.violation(f"{name} has run a job that nobody has sent: {payload:.100}")
             elif self._is_done[number]:
-                self._report(f"{name} has run job {number} twice", REPEATED, 1)
+                self._report(f"{name} has run job {number} twice", REPEATED, [number])
             else:
                 self._is_done[number] = True
                 self.waiting.discard(number)
+                self._newest_done = max(self._newest_done, number)
                 self.done += 1
 
     def note_error_of_worker(self, text: str) -> None:
@@ -117,25 +135,35 @@ class JobLedger:
         library = self._library
         is_busy = bool(LONG_SCRIPT.search(text))
         with self._lock:
+            newest = self._newest_done
+            jobs = range(newest - NEAR_JOBS, min(newest + NEAR_JOBS, len(self._is_done)))
             if is_busy and library.drops_jobs:
-                self._excused[LOST] += library.in_hand
+                # A loss shows only when the backlog is closed, so that is when this excuse expires.
+                self._excuses += [Excuse(LOST, jobs, math.inf)] * library.in_hand
             if is_busy or any(words in text for words in library.repeats_after):
-                self._excused[REPEATED] += library.in_hand
+                self._excuses += [Excuse(REPEATED, jobs, self._clock() + REPEAT_WITHIN_S)] * library.in_hand
 
     def close_backlog(self) -> None:
         """Report the jobs that still wait as lost."""
         with self._lock:
             if lost := sorted(self.waiting):
                 text = f"{self._library.name} has lost {len(lost)} jobs, such as {lost[:10]}"
-                self._report(text, LOST, len(lost))
+                self._report(text, LOST, lost)
             self.waiting.clear()
+            self._excuses = [each for each in self._excuses if each.fate != LOST]
 
-    def _report(self, text: str, fate: str, jobs: int) -> None:
-        if jobs <= self._excused[fate]:
-            self._excused[fate] -= jobs
+    def _report(self, text: str, fate: str, jobs: Sequence[int]) -> None:
+        if all(self._use_excuse(fate, job) for job in jobs):
             self._recorder.event(NOTE, f"{text}, after an error of its worker")
         else:
             self._recorder.violation(text)
+
+    def _use_excuse(self, fate: str, job: int) -> bool:
+        for excuse in self._excuses:
+            if excuse.fate == fate and job in excuse.jobs and self._clock() < excuse.expires_at:
+                self._excuses.remove(excuse)
+                return True
+        return False
 
 
 class JobQueue:

@@ -15,7 +15,7 @@ from ironkv.system import clock
 from tests.long_run.applications import DriftingCache, Sessions
 from tests.long_run.clients import InDoubt
 from tests.long_run.clocks import STEP_S, Clocks
-from tests.long_run.queues import LIBRARIES, LOST_AFTER_S, JobLedger, JobQueue
+from tests.long_run.queues import LIBRARIES, LOST_AFTER_S, REPEAT_WITHIN_S, JobLedger, JobQueue
 from tests.long_run.recording import Recorder
 from tests.sim.checks import Violation
 
@@ -85,7 +85,7 @@ def test_a_job_that_waits_for_a_long_script_is_not_lost(recorder: Recorder, is_b
 def test_each_job_runs_once_unless_an_error_of_redis_hits_it(
     recorder: Recorder, library: Any, error: str, runs: list[int], violations: int
 ) -> None:
-    ledger = JobLedger(library, recorder)
+    ledger = JobLedger(library, recorder, clock=lambda: 0)
     with ledger.submitting(3) as payloads:
         ledger.note_done(payloads[runs[0]])  # a worker can be faster than the reply to the producer
     ledger.note_error_of_worker(error)
@@ -93,6 +93,31 @@ def test_each_job_runs_once_unless_an_error_of_redis_hits_it(
         ledger.note_done(payloads[number])
     ledger.close_backlog()
     assert recorder.violations == violations
+
+
+def test_an_error_excuses_no_job_that_is_sent_later_or_is_far_back_in_the_queue(recorder: Recorder) -> None:
+    for jobs_before, jobs_after in ((1, 1), (1_000, 0)):
+        ledger = JobLedger(RQ, recorder, clock=lambda: 0)
+        with ledger.submitting(jobs_before) as payloads:
+            pass
+        ledger.note_error_of_worker(BUSY)
+        with ledger.submitting(jobs_after) as later:
+            payloads += later
+        for payload in payloads[:-1]:
+            ledger.note_done(payload)
+        ledger.close_backlog()
+    assert recorder.violations == 2
+
+
+def test_an_excuse_expires(recorder: Recorder) -> None:
+    now = 0.0
+    ledger = JobLedger(BULLMQ, recorder, clock=lambda: now)
+    with ledger.submitting(1) as (payload,):
+        ledger.note_done(payload)
+    ledger.note_error_of_worker(EXPIRED_LOCK)
+    now += REPEAT_WITHIN_S
+    ledger.note_done(payload)
+    assert recorder.violations == 1
 
 
 @pytest.mark.parametrize("has_met_long_script", [False, True])
