@@ -65,6 +65,7 @@ NIGHT = {
     "faults that stay": ("tools/chaos", "--liveness"),
     "faults that no client may notice": (sys.executable, "-m", "tests.chaos.unnoticed"),
     "applications behind the proxy, under kills": (sys.executable, "-m", "tests.applications"),
+    "applications under each fault, beside Redis": (sys.executable, "-m", "tests.applications.table"),
     "applications behind two proxies, with growth": (sys.executable, "-m", "tests.applications.growth"),
     "change feeds in virtual time": ("tools/sim", "--feeds", "--seeds", "1000"),
     "change feeds under kills": (sys.executable, "-m", "tests.modules.feeds"),

@@ -52,11 +52,15 @@ JOB_QUEUES: Final = IN_SUITE | {
 """Applications whose workers must survive an outage. The suite has their packages, too."""
 
 
+def section_of(page: str, heading: str) -> str:
+    """Return the text below a heading of a page in docs/guides."""
+    text = (ROOT / "docs" / "guides" / page).read_text()
+    return text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+
+
 def code_of(page: str, heading: str) -> list[str]:
     """Return the blocks of code below a heading of a page in docs/guides."""
-    text = (ROOT / "docs" / "guides" / page).read_text()
-    section = text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return re.findall(r"^```\w+\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
+    return re.findall(r"^```\w+\n(.*?)^```", section_of(page, heading), re.MULTILINE | re.DOTALL)
 
 
 _OF_DJANGO: Final = code_of("django.md", "Cache and sessions") + code_of("django.md", "Locks and rate limits")

@@ -15,7 +15,6 @@ from itertools import count
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ironkv.testing import NeverHappened, wait_for
 from tests.applications.catalog import NODE_PATH, PROGRAMS, Application
 from tests.clients.crew import surroundings
 
@@ -66,27 +65,24 @@ class Running:
         self._banner_bytes = 0
         self._has_ended = False
         self._over = threading.Event()
-        self._is_paused = False
-        with self._log.open("ab") as log:
-
-            def start(words: Sequence[str], own_url: str, stdin: int, stdout: int) -> subprocess.Popen[bytes]:
-                environment = {
-                    **surroundings(), **application.environment, "URL": own_url, "REDIS_URL": own_url,
-                    "RQ_REDIS_URL": own_url, "WORKER_URL": worker_url, "DONE": str(self._done),
-                    "NODE_PATH": NODE_PATH, "PYTHONUNBUFFERED": "1",
-                }  # fmt: skip
-                return subprocess.Popen(
-                    words, bufsize=0, cwd=PROGRAMS, env=environment, stdin=stdin, stdout=stdout, stderr=log,
-                    start_new_session=True,
-                )  # fmt: skip
-
-            self._processes = [start(application.producer, url, subprocess.PIPE, subprocess.PIPE)]
-            if application.worker:
-                self._processes.append(
-                    start(application.worker, worker_url, subprocess.DEVNULL, log.fileno())
-                )
+        self._environment = {
+            **surroundings(), **application.environment, "WORKER_URL": worker_url, "DONE": str(self._done),
+            "NODE_PATH": NODE_PATH, "PYTHONUNBUFFERED": "1",
+        }  # fmt: skip
+        self._processes = [self._start(application.producer, url, is_producer=True)]
+        if application.worker:
+            self._processes.append(self._start(application.worker, worker_url, is_producer=False))
         self._feeder = threading.Thread(target=self._feed, name=name)
         self._feeder.start()
+
+    def _start(self, words: Sequence[str], url: str, *, is_producer: bool) -> subprocess.Popen[bytes]:
+        environment = {"URL": url, "REDIS_URL": url, "RQ_REDIS_URL": url}
+        with self._log.open("ab") as log:
+            return subprocess.Popen(
+                words, bufsize=0, cwd=PROGRAMS, env=self._environment | environment, process_group=0,
+                stdin=subprocess.PIPE if is_producer else subprocess.DEVNULL,
+                stdout=subprocess.PIPE if is_producer else log, stderr=log,
+            )  # fmt: skip
 
     def _feed(self) -> None:
         producer = self._processes[0]
@@ -102,7 +98,7 @@ class Running:
                 return
             self.submitted.append(Submission(began, time.monotonic()))
             while not self._over.wait(self._interval_s):
-                if not self._is_paused and number <= self.newest_done + BACKLOG_MAX:
+                if number <= self.newest_done + BACKLOG_MAX:
                     break
             if self._over.is_set():
                 return
@@ -131,46 +127,34 @@ class Running:
     def stop_feeding(self) -> None:
         self._over.set()
 
-    def hold_feeding(self) -> None:
-        """Submit no further job until `resume_feeding`."""
-        self._is_paused = True
-
-    def pause_feeding(self) -> None:
-        """Hold the feeding, and wait until the worker has done all jobs so far."""
-        self.hold_feeding()
-        time.sleep(self._interval_s)  # a job may be on its way to the producer
-        with contextlib.suppress(NeverHappened):  # `problems` names the missing jobs
-            wait_for(lambda: len(set(self.done())) >= len(self.submitted), "the jobs are done", 30)
-
-    def resume_feeding(self) -> None:
-        self._is_paused = False
-
     def pause_after(self, kill_s: float) -> float | None:
         """Return the seconds from a leader's death until the request that met it had its reply."""
         met = [each for each in self.submitted if each.ended > kill_s and each.began < kill_s + ELECTION_S]
         return met[-1].ended - kill_s if met else None
 
-    def problems(self, *, may_complain: bool = False, may_lose: int = 0, may_repeat: int = 0) -> list[str]:
-        """Return all that the application has noticed, or that went wrong with more jobs than allowed."""
-        lines = self._log.read_bytes()[self._banner_bytes :].decode(errors="replace").splitlines()
-        found: list[str] = []
-        if not may_complain:
-            found += [f"it logs: {line[:200]}" for line in lines if COMPLAINT.search(line)][:10]
+    def log_lines(self) -> list[str]:
+        """Return what the processes have logged since `skip_banner`."""
+        return self._log.read_bytes()[self._banner_bytes :].decode(errors="replace").splitlines()
+
+    def problems(self) -> list[str]:
+        """Return all that the application has noticed, or that went wrong with its jobs."""
+        lines = self.log_lines()
+        found = [f"it logs: {line[:200]}" for line in lines if COMPLAINT.search(line)][:10]
         if self.is_broken:
             found.append("a process has ended: " + "\n".join(lines[-15:]))
-        elif self._feeder.is_alive() and not self._is_paused:
+        elif self._feeder.is_alive():
             found.append(f"job {len(self.submitted) + 1} is never accepted")
         times = Counter(self.done())
         lost = [number for number in range(1, len(self.submitted) + 1) if number not in times]
-        if len(lost) > may_lose:
+        if lost:
             found.append(f"{len(lost)} jobs were not done: {lost[:10]}")
         repeated = [number for number, how_often in times.items() if how_often > 1]
-        if len(repeated) > may_repeat:
+        if repeated:
             found.append(f"{len(repeated)} jobs were done more than once: {repeated[:10]}")
         return found
 
     def close(self) -> None:
-        """Kill the processes and their children, which share their sessions."""
+        """Kill the processes and their children, which share their process groups."""
         self._over.set()
         for process in self._processes:
             with contextlib.suppress(ProcessLookupError):

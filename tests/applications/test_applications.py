@@ -1,15 +1,18 @@
-"""A short form of `python -m tests.applications`."""
+"""Short forms of `python -m tests.applications` and of `python -m tests.applications.table`."""
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import pytest
 
 from ironkv.testing import Cluster
-from tests.applications import campaign, catalog, outages
+from tests.applications import campaign, catalog, trial
+from tests.applications.verdict import problems_with_guide
+from tests.applications.workloads import GUIDE
 from tests.profiles import scaled
-from tests.programs import NODE
+from tests.programs import COMPILER, NODE
 
 pytestmark = pytest.mark.system
 
@@ -22,7 +25,8 @@ def test_job_queues_behind_the_proxy_notice_no_kill(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_workers_survive_outages(tmp_path: Path) -> None:
-    NODE.require()
-    problems = outages.of_a_cluster(catalog.JOB_QUEUES, 15, tmp_path)
-    assert {name: found for name, found in problems.items() if found} == {}
+def test_celery_loses_no_job_while_all_disks_hang(tmp_path: Path) -> None:
+    COMPILER.require()
+    plan = trial.Plan("all-disks", [("Celery", GUIDE)], seed=1, duration_s=15, python=sys.executable)
+    (counts,) = trial.run(plan, tmp_path / "logs", on_redis=False).counts.values()
+    assert problems_with_guide("Celery", plan.fault, counts) == []

@@ -148,6 +148,33 @@ class Network:
                 stack.callback(_run, *self.inside(host), self._iptables_path, "-D", *rule)
             yield
 
+    @contextlib.contextmanager
+    def blocking_ports(self, ports: Iterable[int]) -> Iterator[None]:
+        """During a block, drop all packets to and from these TCP ports inside the hub."""
+        iptables = (self._ip_path, "netns", "exec", self.hub, self._iptables_path)
+        for port in ports:
+            for end in ("--sport", "--dport"):
+                _run(*iptables, *f"-A INPUT -p tcp {end} {port} -j DROP".split())
+        try:
+            yield
+        finally:
+            _run(*iptables, "-F", "INPUT")
+
+    @contextlib.contextmanager
+    def throttling_ports(self, ports: Iterable[int], mbit: int) -> Iterator[None]:
+        """During a block, let the connections of these TCP ports on the hub's loopback share `mbit`."""
+        tc = (needed(TC), "-n", self.hub)
+        _run(*tc, "qdisc", "add", "dev", "lo", "root", "handle", "1:", "htb")
+        try:
+            _run(*tc, *f"class add dev lo parent 1: classid 1:1 htb rate {mbit}mbit".split())
+            for port in ports:
+                for end in ("sport", "dport"):
+                    match = f"u32 match ip {end} {port} 0xffff"
+                    _run(*tc, *f"filter add dev lo parent 1: protocol ip {match} flowid 1:1".split())
+            yield
+        finally:
+            _run(*tc, "qdisc", "del", "dev", "lo", "root")
+
     def move(self, host: int) -> str:
         """Give a host another address, and return that. Packets to the old address are dropped silently."""
         address = f"10.77.0.{host + 102}"

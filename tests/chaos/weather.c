@@ -61,10 +61,13 @@ time_t time(time_t *where) {
     return exact.tv_sec;
 }
 
+/* The delay is read again every 50 ms, so that a sync on a hanging disk returns soon after the disk is repaired. */
 static void delay(void) {
-    int64_t us = weather[1];
-    struct timespec left = {us / 1000000, us % 1000000 * 1000};
-    while (us > 0 && nanosleep(&left, &left) < 0 && errno == EINTR) continue;
+    for (int64_t waited = 0, us; (us = weather[1] - waited) > 0; waited += us) {
+        if (us > 50000) us = 50000;
+        struct timespec left = {0, us * 1000};
+        while (nanosleep(&left, &left) < 0 && errno == EINTR) continue;
+    }
 }
 
 static int disk(void) {

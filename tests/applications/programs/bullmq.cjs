@@ -6,7 +6,9 @@ const { logTrouble, produce, record, url } = require("./ledger.cjs");
 const prefix = process.env.REMEDY ? `{bull-${process.env.REMEDY}}` : "bull";
 const options = { connection: { url }, prefix };
 // The code from the guide, if the campaign passes it, defines the options of the queue and the worker.
-const code = process.env.SETTINGS?.replace("redis://127.0.0.1:6379/0", url);
+const code = process.env.SETTINGS?.replace(/redis:\/\/127.0.0.1:(\d+)\/\d+/g, (_, port) =>
+  port === "6379" ? url : (process.env.FAIL_FAST_URL ?? url),
+);
 const { queueOptions, workerOptions } = code ? new Function(`${code}; return { queueOptions, workerOptions };`)() : {};
 const queue = new Queue("work", queueOptions ?? options);
 const events = new QueueEvents("work", options);
@@ -21,4 +23,4 @@ const worker = new Worker("work", work, workerOptions ?? {
 logTrouble(queue, "error");
 logTrouble(events, "error", "failed", "stalled");
 logTrouble(worker, "error", "failed", "stalled", "ioredis:close");
-produce((number) => queue.add("record", { number }));
+produce((number, payload) => queue.add("record", { number, payload }));

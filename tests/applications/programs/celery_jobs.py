@@ -1,17 +1,71 @@
-"""Celery: the producer waits for the result of each quick job, which reaches it by pub/sub."""
+"""Celery: single jobs, countdowns, groups and chords. Their results reach the producer by pub/sub."""
+
+import time
+from collections.abc import Iterator
 
 import ledger
-from celery import Celery
+from celery import Celery, Signature, chord, group
+
+LEAD_MAX = 40
 
 app = Celery("celery_jobs", broker=ledger.URL, backend=ledger.URL)
 app.config_from_object(ledger.SETTINGS)
 if ledger.HAS_REMEDY:
     app.conf.broker_transport_options = {"global_keyprefix": f"{{celery-{ledger.REMEDY}}}"}
     app.conf.result_backend_transport_options = {"global_keyprefix": f"{{celery-{ledger.REMEDY}}}"}
-record = app.task(name="record")(ledger.record)
+app.set_default()  # for the producer's threads
+record = app.task(name="record", ignore_result=False)(ledger.record)
+record_only = app.task(name="record_only", ignore_result=True)(ledger.record)
+
+
+@app.task(name="fetch", ignore_result=False)
+def fetch(number: int, payload: str, size: int) -> str:
+    ledger.record(number, payload, duration_s=0)
+    return "x" * size
+
+
+@app.task(name="add_sizes", ignore_result=False)
+def add_sizes(results: list[str]) -> int:
+    return sum(map(len, results))
+
+
+def tasks_of(call: ledger.Call) -> Iterator[Signature]:
+    """Yield the tasks of a group, at most `LEAD_MAX` ahead of the worker.
+
+    So the results of a large group pile up unread while the group is still being sent, as they do if the
+    workers are fast. On a busy machine, the producer would otherwise finish first.
+    """
+    for number in call.numbers:
+        deadline = time.monotonic() + 5  # the job may be lost
+        while number - LEAD_MAX in call.numbers and time.monotonic() < deadline:
+            if ledger.has_run(number - LEAD_MAX):
+                break
+            time.sleep(0.02)
+        yield fetch.s(number, ledger.payload(number, 0), call.size)
+
+
+def submit(call: ledger.Call) -> None:
+    arguments = call.number, ledger.payload(call.number, call.size)
+    match call.kind:
+        case "result":
+            result = record.delay(*arguments)
+            if not ledger.JOB_S:  # in an outage, `get` gives up after two minutes
+                assert result.get() == call.number
+            return
+        case "job":
+            record_only.delay(*arguments)
+            return
+        case "get":
+            result, expected = record.delay(*arguments), call.number
+        case "countdown":
+            result, expected = record.apply_async(arguments, countdown=2), call.number
+        case "group":
+            result, expected = group(tasks_of(call)).delay(), ["x" * call.size] * call.count
+        case "chord":
+            result, expected = chord([*tasks_of(call)])(add_sizes.s()), call.size * call.count
+    call.answer("accepted")
+    assert result.get() == expected
+
 
 if __name__ == "__main__":
-    for number in ledger.numbers():
-        result = record.delay(number)
-        if not ledger.JOB_S:  # in an outage, `get` gives up after two minutes
-            assert result.get() == number
+    ledger.produce(submit)

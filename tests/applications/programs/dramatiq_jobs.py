@@ -1,5 +1,7 @@
 """Dramatiq: the actor, and the producer."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import dramatiq
 import ledger
 from dramatiq.brokers.redis import RedisBroker
@@ -9,10 +11,14 @@ dramatiq.set_broker(RedisBroker(url=ledger.URL, namespace=namespace))
 
 
 @dramatiq.actor
-def record(number: int) -> None:
-    ledger.record(number)
+def record(number: int, payload: str) -> None:
+    ledger.record(number, payload)
+
+
+def submit(call: ledger.Call) -> None:
+    with ThreadPoolExecutor(20) as threads:  # a backlog must grow faster than the worker takes it
+        list(threads.map(lambda number: record.send(number, ledger.payload(number, call.size)), call.numbers))
 
 
 if __name__ == "__main__":
-    for number in ledger.numbers():
-        record.send(number)
+    ledger.produce(submit)

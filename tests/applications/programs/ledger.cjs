@@ -1,4 +1,5 @@
 // What the Node.js programs share with the campaign.
+const { randomBytes } = require("node:crypto");
 const { appendFileSync } = require("node:fs");
 const { createInterface } = require("node:readline");
 
@@ -6,8 +7,14 @@ exports.url = process.env.URL;
 exports.record = (number) => appendFileSync(process.env.DONE, `${number}\n`);
 exports.produce = async (submit) => {
   for await (const line of createInterface({ input: process.stdin })) {
-    await submit(Number(line));
-    console.log(line);
+    const [number, , , size = 0] = line.split(" ").map(Number);
+    submit(number, `job#${number}#${randomBytes(size >> 1).toString("hex")}`).then(
+      () => console.log(`${number}`),
+      (error) => {
+        console.error(error);
+        console.log(`${number} failed`);
+      },
+    );
   }
 };
 exports.logTrouble = (emitter, ...events) => {

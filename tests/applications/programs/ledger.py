@@ -1,11 +1,14 @@
 """What the Python programs share with the campaign."""
 
+import contextlib
 import os
 import re
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import NamedTuple
 
 URL = os.environ["URL"]
 REMEDY = os.environ.get("REMEDY", "")
@@ -14,7 +17,58 @@ JOB_S = float(os.environ.get("JOB_S", "0"))
 SETTINGS = {}
 """Names that the code from a guide defines. Empty if the program runs with its library's defaults."""
 if code := os.environ.get("SETTINGS"):
-    exec(re.sub(r"redis://127.0.0.1:6379/\d", URL, code), SETTINGS)
+    # A guide names the proxy's port that waits as 6379. Any other port is the one that fails fast.
+    urls = {True: URL, False: os.environ.get("FAIL_FAST_URL", URL)}
+    exec(re.sub(r"redis://127.0.0.1:(\d+)/\d+", lambda url: urls[url[1] == "6379"], code), SETTINGS)
+
+
+class Call(NamedTuple):
+    """One line of the input: submit `count` jobs from `number` on, each with `size` bytes of data."""
+
+    number: int
+    kind: str = "result"
+    count: int = 1
+    size: int = 0
+
+    @classmethod
+    def of(cls, line: str) -> "Call":
+        return cls(*(int(word) if word.isdigit() else word for word in line.split()))
+
+    @property
+    def numbers(self) -> range:
+        return range(self.number, self.number + self.count)
+
+    def answer(self, word: str = "") -> None:
+        """Report that the call has returned, or with a word that it is `accepted` or has `failed`."""
+        os.write(1, f"{self.number} {word}".strip().encode() + b"\n")
+
+    @contextlib.contextmanager
+    def answering(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            # A traceback for each of a thousand errors would take more CPU time than the application.
+            print(f"error: call {self.number}: {error!r}", file=sys.stderr)
+            self.answer("failed")
+        else:
+            self.answer()
+
+
+def payload(number: int, size: int) -> str:
+    """Return the data of a job. Its beginning identifies a job that is left in the store."""
+    return f"job#{number}#{os.urandom(size // 2).hex()}"
+
+
+def produce(submit: Callable[[Call], None]) -> None:
+    """Make each call of the input, in up to `SENDERS` threads."""
+
+    def make(call: Call) -> None:
+        with call.answering():
+            submit(call)
+
+    with ThreadPoolExecutor(int(os.environ.get("SENDERS", "1"))) as threads:
+        for line in sys.stdin:
+            threads.submit(make, Call.of(line))
 
 
 def numbers() -> Iterator[int]:
@@ -24,9 +78,13 @@ def numbers() -> Iterator[int]:
         print(int(line))
 
 
-def record(number: int) -> int:
+def has_run(number: int) -> bool:
+    return str(number) in Path(os.environ["DONE"]).read_text().split()
+
+
+def record(number: int, _payload: str = "", duration_s: float = JOB_S) -> int:
     """Carry out a job."""
-    time.sleep(JOB_S)
+    time.sleep(duration_s)
     with Path(os.environ["DONE"]).open("a") as file:
         file.write(f"{number}\n")
     return number

@@ -1,0 +1,304 @@
+"""An application under a load that goes on during a fault, and the count of what became of its jobs."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import re
+import signal
+import statistics
+import subprocess
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+from pathlib import Path
+from random import Random
+from typing import Final, NamedTuple
+
+import redis
+
+from ironkv.testing import free_ports, wait_for
+from tests.applications.running import Running
+from tests.applications.stores import Store
+from tests.applications.workloads import GUIDE, PLAIN, WORKLOADS, Order
+
+IN_FLIGHT_S: Final = 3.0
+"""Seconds from the start of a fault in which a request may still be accepted, and take effect later."""
+LOGGED_ERROR: Final = re.compile(r"[\w.]*(Error|Exception)\b|error: |\S+ Could not connect")
+"""The last line of a Python traceback, the first line of an error in Node.js, or RQ's line for an error."""
+CHAINED_ERROR: Final = re.compile(r"During handling of the above|The above exception was")
+CHILD_EXIT: Final = re.compile(r"WORKER TIMEOUT|Process '.*' pid:\d+ exited with|[Ww]ork.horse.* terminated")
+"""What gunicorn, Celery and RQ log when they lose a child process."""
+
+
+class Period(NamedTuple):
+    """Monotonic times in seconds."""
+
+    began: float
+    ended: float
+
+
+@dataclass(slots=True)
+class Call:
+    """One call of the producer, with monotonic times in seconds."""
+
+    order: Order
+    jobs: range
+    began: float
+    ended: float = math.inf
+    is_accepted: bool = False
+    has_failed: bool = False
+
+    @property
+    def is_open(self) -> bool:
+        return self.ended == math.inf
+
+
+class Counts(NamedTuple):
+    """What became of one application on one store."""
+
+    accepted: int
+    lost: int
+    """Accepted jobs that have not run, and are not in the store."""
+    repeated: int
+    """Runs of jobs beyond their first."""
+    reserved: int
+    """Jobs that the store still has as unfinished, although the worker has stopped taking any."""
+    exits: int
+    hanging: int
+    """Calls that never returned, except those that wait for the result of a job that has not run."""
+    errors: int
+    pause_s: float
+    """Longest time without a finished job."""
+    in_flight: int
+    """Jobs whose calls were open in the first `IN_FLIGHT_S` of the fault."""
+    was_reached: bool
+    """Whether the application was working when the fault began, and made calls that the fault held up."""
+    plain_page_s: float | None = None
+    """Median latency of the page without the store, from the tenth second of the fault to its end."""
+
+
+class UnderLoad(Running):
+    """An application that gets single jobs until `begin_load`, and then calls at its workload's rate.
+
+    A worker that exits is started again after a second, as under systemd.
+    """
+
+    def __init__(self, name: str, settings: str, store: Store, db: int, seed: int) -> None:
+        self._workload = workload = WORKLOADS[name]
+        self._client = redis.Redis(port=store.port, db=db, socket_timeout=60, protocol=2)
+        self._chance = Random(f"{seed} {name}")
+        self._calls: dict[int, Call] = {}
+        self._sending = threading.Lock()
+        self._open_calls: set[int] = set()
+        self._progress: list[float] = []
+        """Times at which a job was seen to finish."""
+        self._exits = 0
+        self._load = Period(math.inf, math.inf)
+        (site_port,) = free_ports(1)
+        environment = {
+            "JOB_S": str(workload.job_s),
+            "SENDERS": str(workload.senders),
+            "FAIL_FAST_URL": f"redis://127.0.0.1:{store.fail_fast_port}/{db}",
+            "SITE_PORT": str(site_port),
+            "GUNICORN_CMD_ARGS": f"--bind 127.0.0.1:{site_port}",
+            **(workload.guide if settings == GUIDE else {}),
+        }
+        url = f"redis://127.0.0.1:{store.port}/{db}"
+        self._worker_url = url + environment.get("WORKER_URL_OPTIONS", "")
+        application = workload.application._replace(environment=environment)
+        super().__init__(f"{name}-{settings}", application, url, store.logs, 0, self._worker_url)
+
+    def _start(self, words: Sequence[str], url: str, *, is_producer: bool) -> subprocess.Popen[bytes]:
+        # In production, the store has its own machines. Here, dozens of busy processes would starve it.
+        words = ("nice", "-n", "5", *words)
+        if is_producer and (own := self._environment.get("PRODUCER_SETTINGS")):
+            words = ("env", f"SETTINGS={own}", *words)
+        return super()._start(words, url, is_producer=is_producer)
+
+    # -- the load
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether a job has gone all the way, so that all processes have started."""
+        return bool(self._progress)
+
+    def send_backlog(self) -> None:
+        if self._workload.backlog:
+            call = self._send(self._workload.backlog)
+            wait_for(lambda: call.is_accepted, f"the backlog of {self.name} is accepted", 120)
+
+    def send_largest_order(self) -> None:
+        if self._workload.largest:
+            self._send(self._workload.largest)
+
+    def begin_load(self) -> None:
+        self.skip_banner()
+        self._load = Period(time.monotonic(), math.inf)
+
+    def end_load(self) -> None:
+        self._load = self._load._replace(ended=time.monotonic())
+
+    def _feed(self) -> None:
+        reader = threading.Thread(target=self._read_answers, name=f"answers of {self.name}")
+        reader.start()
+        workload = self._workload
+        next_call_at = 0.0
+        done_bytes = 0
+        while not self._over.wait(min(0.05, 0.5 / workload.calls_per_s)):
+            now = time.monotonic()
+            if (size := self._done.stat().st_size) > done_bytes:
+                done_bytes = size
+                self._progress.append(now)
+            self._restart_exited_worker()
+            if now < next_call_at or now > self._load.ended:
+                continue
+            if now < self._load.began:
+                next_call_at = now + 1
+                if not self._open_calls and not self._accepted():
+                    self._send(Order(workload.kinds[0]))
+                continue
+            next_call_at = max(next_call_at, now - 1) + self._chance.uniform(0.5, 1.5) / workload.calls_per_s
+            order = workload.draw(self._chance)
+            if len(self._open_calls) < workload.senders:
+                self._send(order)
+        reader.join()
+
+    def _send(self, order: Order) -> Call:
+        producer = self._processes[0]
+        assert producer.stdin is not None
+        with self._sending:
+            last = next(reversed(self._calls.values()), None)
+            number = last.jobs.stop if last else 1
+            call = self._calls[number] = Call(order, range(number, number + order.count), time.monotonic())
+            self._open_calls.add(number)
+            with contextlib.suppress(BrokenPipeError):
+                producer.stdin.write(f"{number} {order.kind} {order.count} {order.size}\n".encode())
+        return call
+
+    def _read_answers(self) -> None:
+        producer = self._processes[0]
+        assert producer.stdout is not None
+        with open(producer.stdout.fileno(), closefd=False) as answers:
+            for line in answers:
+                number, _, word = line.strip().partition(" ")
+                call = self._calls[int(number)]
+                call.has_failed = word == "failed"
+                call.is_accepted |= not call.has_failed
+                if word != "accepted":
+                    call.ended = time.monotonic()
+                    self._open_calls.remove(int(number))
+                if not word and not self._workload.fetch and call.order.kind != PLAIN:
+                    self._progress.append(call.ended)
+
+    def _restart_exited_worker(self) -> None:
+        words = self._workload.application.worker
+        if words and self._processes[1].poll() is not None and not self._over.wait(1):
+            self._exits += 1
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self._processes[1].pid, signal.SIGKILL)
+            self._processes[1] = self._start(words, self._worker_url, is_producer=False)
+
+    def close(self) -> None:
+        super().close()
+        self._client.close()
+
+    # -- the count
+
+    @property
+    def last_progress(self) -> float:
+        return self._progress[-1]
+
+    def is_settled(self) -> bool:
+        """Return whether all calls have returned and all jobs have finished, so that no count can change."""
+        if self._open_calls or self._accepted() - self._runs().keys():
+            return False
+        return not self._unfinished_in_store()
+
+    def count(self, fault: Period, *, stops_writes: bool) -> Counts:
+        """Count what has happened. `stops_writes` says that no job can be accepted during the fault."""
+        unfinished = self._unfinished_in_store()
+        runs = self._runs()
+        accepted = self._accepted()
+        undone = accepted - runs.keys()
+        calls = [each for each in self._calls.values() if each.order.kind != PLAIN]
+        lines = self.log_lines()
+        moments = [self._load.began, *(each for each in self._progress if each > self._load.began)]
+        moments.append(max(moments[-1], self._load.ended))
+        latencies = [
+            min(each.ended, time.monotonic()) - each.began
+            for each in self._calls.values()
+            if each.order.kind == PLAIN and fault.began + 10 < each.began < fault.ended
+        ]
+        in_flight = _open_during(calls, Period(fault.began, fault.began + IN_FLIGHT_S))
+        # Calls end a moment before the harness sees that the store is back.
+        core = Period(fault.began + 1, fault.ended - 2)
+        got_through = any(
+            core.began < each.began and each.ended < core.ended and each.is_accepted for each in calls
+        )
+        was_working = any(self._load.began < each < fault.began for each in self._progress)
+        return Counts(
+            accepted=len(accepted),
+            lost=len(undone - unfinished),
+            repeated=runs.total() - len(runs),
+            reserved=len(unfinished),
+            exits=self._exits + (self._processes[0].poll() is not None) + _matches(CHILD_EXIT.search, lines),
+            hanging=sum(each.is_open and undone.isdisjoint(each.jobs) for each in self._calls.values()),
+            errors=_matches(LOGGED_ERROR.match, lines) - _matches(CHAINED_ERROR.match, lines),
+            pause_s=max(later - earlier for earlier, later in pairwise(moments)),
+            in_flight=sum(each.order.count for each in in_flight),
+            was_reached=was_working
+            and bool(_open_during(calls, fault))
+            and not (stops_writes and got_through),
+            plain_page_s=statistics.median(latencies) if latencies else None,
+        )
+
+    def write_calls(self, path: Path, fault: Period) -> None:
+        """Write a line for each call, with its times in seconds from the start of the fault."""
+        runs = self._runs()
+        with path.open("w") as file:
+            for number, call in self._calls.items():
+                times = f"{call.began - fault.began:.2f} to {call.ended - fault.began:.2f}"
+                fate = " accepted" * call.is_accepted + " failed" * call.has_failed
+                print(
+                    number, *call.order, f"{times}{fate}, runs:", *map(runs.__getitem__, call.jobs), file=file
+                )
+
+    def _accepted(self) -> set[int]:
+        calls = [*self._calls.values()]
+        return {job for each in calls if each.is_accepted and each.order.kind != PLAIN for job in each.jobs}
+
+    def _runs(self) -> Counter[int]:
+        """Return how often each job has run. A job without a worker increments a counter in the store."""
+        if self._workload.fetch:
+            return Counter(self.done())
+        keys = [*self._client.scan_iter("*done:*", count=1_000)]
+        counters = zip(keys, self._client.mget(keys), strict=True)
+        return +Counter({int(key.rpartition(b":")[2]): int(value) for key, value in counters})
+
+    def _unfinished_in_store(self) -> set[int]:
+        """Return the jobs whose data is in a list or a hash. RQ and BullMQ also keep their finished jobs."""
+        if not self._workload.fetch:
+            return set()
+        texts = []
+        for key in self._client.scan_iter(count=1_000, _type="list"):
+            texts += self._client.lrange(key, 0, -1)
+        hashes = self._client.pipeline(transaction=False)
+        for key in self._client.scan_iter(count=1_000, _type="hash"):
+            hashes.hgetall(key)
+        for fields in hashes.execute():
+            if fields.get(b"status") != b"finished" and b"returnvalue" not in fields:
+                texts += fields.values()
+        return {int(number) for text in texts for number in re.findall(rb"job#(\d+)#", text)}
+
+
+def _open_during(calls: Iterable[Call], period: Period) -> list[Call]:
+    return [each for each in calls if each.began < period.ended and each.ended > period.began]
+
+
+def _matches(matcher: Callable[[str], object], lines: Iterable[str]) -> int:
+    return sum(bool(matcher(line)) for line in lines)

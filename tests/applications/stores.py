@@ -1,0 +1,119 @@
+"""The two stores of the table: three IronKV nodes behind a proxy, and one Redis that syncs each write."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from ironkv.admin.client.connection import Client, ErrorReply
+from ironkv.admin.local.background import BackgroundProgram
+from ironkv.testing import Cluster, free_ports, surroundings, wait_for, watchdog
+from tests.chaos.hosts import build_weather, write_weather
+from tests.chaos.network import Network
+from tests.programs import REDIS
+
+FAIL_FAST_OPTION: Final = "--fail-fast-port"
+HANGING_MS: Final = 3_600_000
+
+
+class Program(BackgroundProgram):
+    """A proxy or a Redis server, which is killed at the latest when this process exits."""
+
+    def __init__(self, name: str, words: Sequence[str], directory: Path) -> None:
+        environment = surroundings() | {"PYTHONPATH": ""}
+        super().__init__(name, directory, environment, watchdog.guard(str(directory)))
+        self._words = words
+
+    def _command_line(self) -> list[str]:
+        return [*self._words]
+
+
+class Store(contextlib.ExitStack):
+    """What the applications connect to. The store's logs are copied to `logs` when it is closed.
+
+    `network` is the namespace that the store runs in, if its fault needs one.
+    """
+
+    def __init__(self, logs: Path, network: Network | None) -> None:
+        super().__init__()
+        self.logs = logs
+        self.network = network
+        (self.port,) = free_ports(1)
+        self.fail_fast_port = self.port
+        """The port for web processes. It is the same port for Redis, and for a proxy without a second one."""
+        self._directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="ironkv-")))
+
+    def start(self) -> None:
+        """Start the store, and wait until it takes writes. Raises NotAllowed without a compiler."""
+        build_weather(self._directory)
+        self._launch()
+        self.wait_until_writable()
+
+    def _launch(self) -> None:
+        raise NotImplementedError
+
+    def _run(self, program: BackgroundProgram) -> None:
+        program.start()
+        self.callback(shutil.copy, program.log_path, self.logs)
+        self.callback(program.kill)
+
+    def _with_disk(self, name: str) -> tuple[str, ...]:
+        """Return the prefix of a command whose disk `hang_disk(name)` controls."""
+        self.repair_disk(name)
+        return "env", f"LD_PRELOAD={self._directory}/weather.so", f"CHAOS_WEATHER={self._directory / name}"
+
+    def hang_disk(self, name: str) -> None:
+        write_weather(self._directory / name, sync_ms=HANGING_MS)
+
+    def repair_disk(self, name: str) -> None:
+        write_weather(self._directory / name)
+
+    def wait_until_writable(self) -> None:
+        def is_writable() -> bool:
+            with contextlib.suppress(OSError, ErrorReply), Client("127.0.0.1", self.port, 180) as client:
+                client.call("SET", "writable", "yes")
+                return True
+            return False
+
+        wait_for(is_writable, "the store takes writes", 180)
+
+
+class IronKV(Store):
+    """A cluster and its proxy, with default settings. `python` has the version of IronKV that they run."""
+
+    def __init__(self, logs: Path, network: Network | None, python: str = sys.executable) -> None:
+        super().__init__(logs, network)
+        self._python = python
+
+    def _launch(self) -> None:
+        self.cluster = Cluster(environment={"PYTHONPATH": ""})
+        self.callback(self.cluster.close)
+        for node in self.cluster.nodes:
+            node.command = (*self._with_disk(node.id), self._python, "-m", "ironkv")
+            self._run(node)
+        self.cluster.start()
+        words = [self._python, "-m", "ironkv.cli", "proxy"]
+        usage = subprocess.check_output([*words, "--help"], cwd=self._directory, text=True)
+        if FAIL_FAST_OPTION in usage:
+            (self.fail_fast_port,) = free_ports(1)
+            words += [FAIL_FAST_OPTION, str(self.fail_fast_port)]
+        words += ["--port", str(self.port), *(node.address for node in self.cluster.nodes)]
+        self.proxy = Program("proxy", words, self._directory)
+        self._run(self.proxy)
+
+
+class Redis(Store):
+    """One Redis server with `appendfsync always`."""
+
+    def _launch(self) -> None:
+        words = [*self._with_disk("redis"), REDIS.require().program("server")]
+        words += ["--bind", "127.0.0.1", "--port", str(self.port), "--save", ""]
+        words += ["--appendonly", "yes", "--appendfsync", "always"]
+        self.server = Program("redis", words, self._directory)
+        self._run(self.server)

@@ -1,0 +1,152 @@
+"""Run every application through every fault, on IronKV and on Redis, and judge each cell.
+
+docs/reference/applications-under-faults.md has the rules. The exit status is 1 if a cell is red or a fault
+could not be run. The faults of the network need root.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+import traceback
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any, Final
+
+from tests.applications import report, trial
+from tests.applications.catalog import ROOT
+from tests.applications.faults import FAULTS
+from tests.applications.load import Counts
+from tests.applications.trial import Outcome, Plan
+from tests.applications.verdict import BYSTANDER, Row
+from tests.applications.workloads import GUIDE, SETTINGS, WORKLOADS
+
+COMMAND: Final = "python -m tests.applications.table"
+PAGE: Final = ROOT / "docs" / "reference" / "applications-under-faults.md"
+
+
+def _arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog=COMMAND, description=__doc__)
+    add = parser.add_argument
+    add("--applications", nargs="+", choices=WORKLOADS, default=[*WORKLOADS], help="(all)")
+    add("--faults", nargs="+", choices=FAULTS, default=[*FAULTS], help="in the order in which they run (all)")
+    add("--settings", nargs="+", choices=SETTINGS, default=SETTINGS, help="(both)")
+    add("--seed", type=int, default=int(time.time()), help="draws the durations, and the sizes of the jobs")
+    add("--seconds", type=float, help="duration of each fault (drawn from 15 to 70)")
+    add("--programs", type=Path, metavar="DIR", help="bin/ of a virtual environment with another version")
+    add("--results", type=Path, metavar="DIR", help="keeps each row; a fault that has a row there is skipped")
+    add("--write", type=Path, nargs="?", const=PAGE, metavar="FILE", help=f"write the table ({PAGE.name})")
+    return parser.parse_args()
+
+
+def main() -> int:
+    asked = _arguments()
+    results = (asked.results or Path(tempfile.mkdtemp(prefix="ironkv-applications-"))).absolute()
+    python = str(asked.programs.absolute() / "python") if asked.programs else sys.executable
+    cells = [(name, settings) for name in asked.applications for settings in asked.settings]
+    rows = {}
+    for place, fault in enumerate(asked.faults, 1):
+        duration_s = asked.seconds or Random(f"{asked.seed} {fault}").randint(*FAULTS[fault].duration_s)
+        plan = Plan(fault, cells, asked.seed, duration_s, python)
+        file = results / f"{fault}.json"
+        try:
+            if not file.exists():
+                row = _run_row(plan, results / fault, f"[{place}/{len(asked.faults)}] {fault}")
+                file.write_text(json.dumps(row))
+        except Exception:
+            traceback.print_exc()
+            print(f"✗ {fault} could not be run. Its logs are in {results / fault}", flush=True)
+            continue
+        rows[fault] = _read_row(file)
+        _print_row(rows[fault], results / fault)
+    if asked.write:
+        _write_page(asked.write, [rows[fault] for fault in FAULTS if fault in rows])
+    red = sum(len(row.problems()) for row in rows.values())
+    if red or len(rows) < len(asked.faults):
+        print(f"✗ red cells: {red}; faults that could not be run: {len(asked.faults) - len(rows)}")
+        return 1
+    if not asked.results:
+        shutil.rmtree(results)
+    print("✓ all cells are green")
+    return 0
+
+
+def _run_row(plan: Plan, logs: Path, title: str) -> Row:
+    """Run both trials at the same time, each in a process of its own, which may enter a network namespace."""
+    shutil.rmtree(logs, ignore_errors=True)
+    code = "import ironkv; print('IronKV', ironkv.__version__)"
+    version = subprocess.check_output([plan.python, "-I", "-c", code], text=True).strip()
+    with ProcessPoolExecutor(2, initializer=_clean_up_at_sigterm, max_tasks_per_child=1) as processes:
+        trials = [
+            processes.submit(
+                trial.run, plan, logs / store, on_redis=store == "Redis", say=partial(_say, title, store)
+            )
+            for store in ("IronKV", "Redis")
+        ]
+        return Row(plan, version, *(each.result() for each in trials))
+
+
+def _clean_up_at_sigterm() -> None:
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+
+def _say(title: str, store: str, text: str) -> None:
+    print(f"{time.strftime('%T')} {title}, {store}: {text}\n", end="", flush=True)  # in one write
+
+
+def _read_row(file: Path) -> Row:
+    def outcome(counts: dict[str, list[Any]], slow_share: float | None) -> Outcome:
+        return Outcome({name: Counts(*fields) for name, fields in counts.items()}, slow_share)
+
+    (fault, cells, *rest), version, ironkv, redis = json.loads(file.read_text())
+    return Row(Plan(fault, [*map(tuple, cells)], *rest), version, outcome(*ironkv), outcome(*redis))
+
+
+def _print_row(row: Row, logs: Path) -> None:
+    problems = row.problems()
+    print(f"{FAULTS[row.plan.fault].title}, {row.plan.duration_s:g} s (jobs: harm; errors, longest pause)")
+    for application, settings in row.plan.cells:
+        name = f"{application}-{settings}"
+        ironkv, redis = (
+            f"{each.accepted}: {report.harms_of(each)}; {report.disturbance_of(each)}"
+            for each in (row.ironkv.counts[name], row.redis.counts[name])
+        )
+        print(f"  {'✗' if name in problems else '✓'} {name:24} IronKV {ironkv:45} Redis {redis}")
+        if name in problems:
+            print(f"      {'; '.join(problems[name])}\n      {_command(row.plan, application, settings)}")
+    if row.ironkv.slow_share is not None:
+        mark = "✗" if BYSTANDER in problems else "✓"
+        print(f"  {mark} {BYSTANDER} spends {row.ironkv.slow_share:.1%} of its time in slow writes")
+        if BYSTANDER in problems:
+            print(f"      {_command(row.plan, 'Celery-results', GUIDE)}")
+    if problems:
+        print(f"  the logs are in {logs}")
+    sys.stdout.flush()
+
+
+def _command(plan: Plan, application: str, settings: str) -> str:
+    """Return the command that repeats one cell."""
+    words = f"--faults {plan.fault} --applications {application} --settings {settings}"
+    words += f" --seed {plan.seed} --seconds {plan.duration_s:g}"
+    if plan.python != sys.executable:
+        words += f" --programs {shlex.quote(str(Path(plan.python).parent))}"
+    return f"{COMMAND} {words}"
+
+
+def _write_page(page: Path, rows: list[Row]) -> None:
+    """Replace what follows the mark in `page`. A new file gets only the table."""
+    introduction = page.read_text().partition(report.MARK)[0] if page.exists() else ""
+    page.write_text(f"{introduction}{report.MARK}\n{report.markdown(rows)}")
+
+
+if __name__ == "__main__":
+    sys.exit(main())

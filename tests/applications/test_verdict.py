@@ -1,0 +1,66 @@
+"""The rules of `python -m tests.applications.table`."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.applications import report
+from tests.applications.faults import FAULTS
+from tests.applications.load import Counts
+from tests.applications.trial import Outcome, Plan
+from tests.applications.verdict import (
+    BYSTANDER,
+    EXCUSES,
+    HARMS,
+    Row,
+    problems_with_defaults,
+    problems_with_guide,
+)
+from tests.applications.workloads import WORKLOADS
+
+UNHARMED = Counts(
+    accepted=100, lost=0, repeated=0, reserved=0, exits=0, hanging=0, errors=7, pause_s=50.0, in_flight=4,
+    was_reached=True,
+)  # fmt: skip
+
+
+@pytest.mark.parametrize("harm", HARMS)
+def test_with_the_settings_of_the_guides_nothing_may_go_wrong(harm: str) -> None:
+    assert not problems_with_guide("RQ", "no-majority", UNHARMED)
+    assert problems_with_guide("RQ", "no-majority", UNHARMED._replace(**{harm: 1}))
+
+
+def test_an_exception_holds_only_in_its_cell_and_up_to_its_bound() -> None:
+    assert not problems_with_guide("BLPOP", "proxy-restarted", UNHARMED._replace(lost=1))
+    assert problems_with_guide("BLPOP", "proxy-restarted", UNHARMED._replace(lost=2))
+    assert problems_with_guide("BLPOP", "all-disks", UNHARMED._replace(lost=1))
+
+
+def test_each_exception_names_cells_that_exist() -> None:
+    for excuse in EXCUSES:
+        assert {*excuse.applications} <= WORKLOADS.keys()
+        assert {*excuse.faults} <= FAULTS.keys()
+
+
+@pytest.mark.parametrize(("harm", "allowed"), [("lost", 3), ("reserved", 3), ("repeated", 7), ("exits", 2)])
+def test_defaults_may_exceed_redis_only_by_the_requests_in_flight(harm: str, allowed: int) -> None:
+    on_redis = UNHARMED._replace(**{harm: 2})
+    assert not problems_with_defaults("BLPOP", UNHARMED._replace(**{harm: allowed}), on_redis)
+    assert problems_with_defaults("BLPOP", UNHARMED._replace(**{harm: allowed + 1}), on_redis)
+
+
+def test_a_fault_that_has_not_reached_the_application_proves_nothing() -> None:
+    missed = UNHARMED._replace(was_reached=False)
+    assert problems_with_guide("RQ", "no-majority", missed)
+    assert problems_with_defaults("RQ", missed, UNHARMED)
+    assert problems_with_defaults("RQ", UNHARMED, missed)
+
+
+def test_the_table_marks_red_cells_and_has_redis_beside_ironkv() -> None:
+    plan = Plan("stalling-follower", [("RQ", "guide")], seed=1, duration_s=30, python="python")
+    ironkv = Outcome({"RQ-guide": UNHARMED._replace(lost=2, exits=1)}, slow_share=0.72)
+    row = Row(plan, "IronKV 1.2.3", ironkv, Outcome({"RQ-guide": UNHARMED}, slow_share=0.0))
+    assert [*row.problems()] == ["RQ-guide", BYSTANDER]
+    page = report.markdown([row])
+    assert "| **✗ 2 lost, 1 exited / 0** |" in page
+    assert "**✗** While the follower stalled, another client spent 72 %" in page

@@ -1,0 +1,115 @@
+"""The three rules that judge a row of the table, and their exceptions."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from tests.applications.load import Counts
+from tests.applications.trial import SLOW_WRITE_S, Outcome, Plan
+from tests.applications.workloads import GUIDE, WORKLOADS
+
+SLOW_SHARE_MAX: Final = 0.05
+BYSTANDER: Final = "another client"
+"""Name of the cell that the third rule judges."""
+HARMS: Final = {
+    "lost": "lost",
+    "repeated": "repeated",
+    "reserved": "left reserved",
+    "exits": "exited",
+    "hanging": "never returned",
+}
+"""The fields of `Counts` that the rules limit, with their words in the table."""
+
+
+class Excuse(NamedTuple):
+    """An exception to the first rule: in these cells, each of the `harms` may reach the `bound`."""
+
+    applications: tuple[str, ...]
+    faults: tuple[str, ...]
+    harms: tuple[str, ...]
+    bound: int
+    reason: str
+
+
+OUTAGES: Final = (
+    "no-majority", "all-killed", "all-disks", "follower-disks", "returning-follower", "proxy-cut-off",
+    "proxy-restarted",
+)  # fmt: skip
+CELERY: Final = ("Celery", "Celery-results")
+EXCUSES: Final = (
+    Excuse(
+        (*CELERY, "BLPOP"),
+        ("proxy-restarted",),
+        ("lost",),
+        1,
+        "The worker's connection breaks, and the job that it was just fetching is lost with the reply.",
+    ),
+    Excuse(
+        CELERY,
+        ("all-killed", "proxy-cut-off", "proxy-restarted"),
+        ("repeated",),
+        2,
+        "The worker loses its subscription, connects again, and puts its running jobs back into the queue.",
+    ),
+    Excuse(
+        ("BullMQ",), OUTAGES, ("repeated",), 1, "The lock of the running job expires after 30 s of an outage."
+    ),
+)
+
+
+class Row(NamedTuple):
+    """What was run for one fault, and what came of it."""
+
+    plan: Plan
+    version: str
+    ironkv: Outcome
+    redis: Outcome
+
+    def problems(self) -> dict[str, list[str]]:
+        """Return what is wrong with each red cell, by the cell's name."""
+        found = {}
+        for application, settings in self.plan.cells:
+            name = f"{application}-{settings}"
+            counts = self.ironkv.counts[name]
+            if settings == GUIDE:
+                found[name] = problems_with_guide(application, self.plan.fault, counts)
+            else:
+                found[name] = problems_with_defaults(application, counts, self.redis.counts[name])
+        if (share := self.ironkv.slow_share) is not None and share > SLOW_SHARE_MAX:
+            found[BYSTANDER] = [f"{share:.0%} of its time in writes of more than {SLOW_WRITE_S} s"]
+        return {name: problems for name, problems in found.items() if problems}
+
+
+def problems_with_guide(application: str, fault: str, counts: Counts) -> list[str]:
+    """Apply the first rule: with the settings of the guides, nothing goes wrong."""
+    limits = dict.fromkeys(HARMS, 0)
+    for excuse in EXCUSES:
+        if application in excuse.applications and fault in excuse.faults:
+            limits |= dict.fromkeys(excuse.harms, excuse.bound)
+    return _beyond(limits, counts)
+
+
+def problems_with_defaults(application: str, counts: Counts, on_redis: Counts) -> list[str]:
+    """Apply the second rule: with a library's defaults, no more goes wrong than on Redis.
+
+    It is chance which requests are in flight when a fault begins. So the worker may lose one more fetch, and
+    each job that was being sent or run may run once more. None of that grows with the fault's duration.
+    """
+    workload = WORKLOADS[application]
+    limits = {
+        "lost": on_redis.lost + workload.fetch,
+        "reserved": on_redis.reserved + workload.fetch,
+        "repeated": on_redis.repeated + counts.in_flight + workload.in_hand,
+        "exits": on_redis.exits,
+    }
+    return _beyond(limits, counts) + ["the fault has not reached it on Redis"] * (not on_redis.was_reached)
+
+
+def _beyond(limits: dict[str, int], counts: Counts) -> list[str]:
+    if not counts.was_reached:
+        return ["the fault has not reached it"]
+    return [
+        f"{getattr(counts, harm)} {HARMS[harm]}, at most {limit} allowed"
+        for harm, limit in limits.items()
+        if getattr(counts, harm) > limit
+    ]

@@ -1,0 +1,143 @@
+"""The columns of the table: each application, its load, and the settings that the guides give it.
+
+The settings are read from the pages. If a page is rearranged, only the `guide` of a workload has to follow.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Mapping
+from random import Random
+from typing import Final, NamedTuple
+
+from tests.applications.catalog import JOB_QUEUES, Application, code_of, section_of
+
+GUIDE: Final = "guide"
+DEFAULTS: Final = "defaults"
+SETTINGS: Final = (GUIDE, DEFAULTS)
+PLAIN: Final = "plain"
+"""The kind of call that needs no store, and so is no job."""
+
+
+class Order(NamedTuple):
+    """What one call of a producer submits: `count` jobs, each with `size` bytes of data or of result."""
+
+    kind: str
+    count: int = 1
+    size: int = 0
+
+
+class Workload(NamedTuple):
+    """An application with its load."""
+
+    application: Application
+    guide: Mapping[str, str]
+    """Environment that gives the programs the settings of the guides."""
+    calls_per_s: float
+    kinds: tuple[str, ...] = ("job",)
+    """The kinds from which each call is drawn."""
+    senders: int = 4
+    """Most calls that are open at a time. Further calls are skipped, as in a program with so many threads."""
+    job_s: float = 0.1
+    fetch: int = 1
+    """Most jobs that the worker takes with one request. 0 if the jobs are requests, which no worker takes."""
+    in_hand: int = 1
+    """Most jobs that the worker runs at a time."""
+    backlog: Order | None = None
+    """An order that the store has accepted before the load begins."""
+    largest: Order | None = None
+    """An order that is sent once in the row without a fault. In the other rows, the seed may draw it."""
+
+    def draw(self, chance: Random) -> Order:
+        """Return the next order. Most jobs have about 150 bytes, 5 % have 5 kB, and 1 % have 100 kB."""
+        kind = chance.choice(self.kinds)
+        (size,) = chance.choices((chance.randrange(20, 300), 5_000, 100_000), (94, 5, 1))
+        if self.largest and chance.random() < 0.002:
+            return self.largest
+        return Order(kind, chance.randrange(2, 6) if kind in ("group", "chord") else 1, size)
+
+
+def _options_of_redis_py() -> tuple[str, str]:
+    """Return the arguments that the proxy's guide gives to a worker, and to a web process."""
+    table = section_of("proxy.md", "When the client gives up first")
+    (row,) = re.findall(r"^\| redis-py.*", table, re.MULTILINE)
+    patient, impatient = re.findall(r"`(.*?)`", row)
+    return patient, impatient
+
+
+_PATIENT, _IMPATIENT = _options_of_redis_py()
+_OF_BLPOP: Final = f"""
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+worker = dict({_PATIENT})
+producer = dict({_IMPATIENT})
+"""
+_OF_ASYNCIO: Final = f"""
+from redis.asyncio import Redis
+from redis.asyncio.retry import Retry
+from redis.backoff import NoBackoff
+client = Redis.from_url("redis://127.0.0.1:6379/0", {_IMPATIENT})
+"""
+_OF_CELERY_WORKERS, _OF_CELERY_IN_THE_WEB = code_of("celery.md", "Celery")[:2]
+(_RQ_URL_OPTIONS,) = re.findall(r"rq worker --url '[^?']*(\?[^']*)'", section_of("celery.md", "RQ"))
+
+_CELERY: Final = JOB_QUEUES["Celery"]._replace(worker=(*JOB_QUEUES["Celery"].worker, "--concurrency", "2"))
+_DRAMATIQ: Final = Application(
+    (sys.executable, "dramatiq_jobs.py"),
+    (sys.executable, "-m", "dramatiq", "dramatiq_jobs", "--processes", "1"),
+)
+_SITE: Final = Application(
+    (sys.executable, "visitors.py"),
+    (sys.executable, "-m", "gunicorn", "--workers", "4", "--preload", "--no-control-socket", "django_pages"),
+)
+_BLPOP: Final = Application(
+    (sys.executable, "blpop_jobs.py", "producer"), (sys.executable, "blpop_jobs.py", "worker")
+)
+
+WORKLOADS: Final = {
+    # The producer is a web process here, and a background process that waits for results in the next one.
+    "Celery": Workload(
+        _CELERY,
+        {"SETTINGS": _OF_CELERY_WORKERS, "PRODUCER_SETTINGS": _OF_CELERY_WORKERS + _OF_CELERY_IN_THE_WEB},
+        calls_per_s=5,
+        in_hand=2,
+    ),
+    "Celery-results": Workload(
+        _CELERY,
+        {"SETTINGS": _OF_CELERY_WORKERS},
+        calls_per_s=3,
+        kinds=(*["get"] * 7, "countdown", "group", "chord"),
+        in_hand=2,
+        largest=Order("group", 300, 50_000),
+    ),
+    "RQ": Workload(
+        JOB_QUEUES["RQ"],
+        {"SETTINGS": code_of("celery.md", "RQ")[0], "WORKER_URL_OPTIONS": _RQ_URL_OPTIONS},
+        calls_per_s=1,
+        job_s=0.3,
+    ),
+    # Eight threads need more than half a minute for the backlog, so the fault meets it.
+    "Dramatiq": Workload(
+        _DRAMATIQ, {}, calls_per_s=2, job_s=1, fetch=16, in_hand=8, backlog=Order("job", 300, 100)
+    ),
+    "BullMQ": Workload(JOB_QUEUES["BullMQ"], {"SETTINGS": code_of("celery.md", "BullMQ")[0]}, calls_per_s=4),
+    "Django": Workload(
+        _SITE,
+        {"SETTINGS": code_of("django.md", "Cache and sessions")[0]},
+        calls_per_s=8,
+        kinds=("job", PLAIN),
+        senders=200,
+        fetch=0,
+        in_hand=0,
+    ),
+    "asyncio": Workload(
+        Application((sys.executable, "asyncio_counters.py")),
+        {"SETTINGS": _OF_ASYNCIO},
+        calls_per_s=20,
+        senders=1_000,
+        fetch=0,
+        in_hand=0,
+    ),
+    "BLPOP": Workload(_BLPOP, {"SETTINGS": _OF_BLPOP}, calls_per_s=4),
+}
