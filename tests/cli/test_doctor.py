@@ -282,7 +282,10 @@ def test_lost_nodes_broken_links_and_missing_leaders_are_found() -> None:
     assert "there is no leader" in wrong([deposed, *nodes[1:]])[0].text
     alone = [{"id": name, "online": name == "node2"} for name in IDS]
     found = wrong([replace(nodes[0], why="gone", info={}), replace(nodes[1], members=alone), away])
-    assert "Nothing can be written: only 1 of 3 nodes is up" in found[0].text
+    assert found[0].text.startswith(
+        "writes have stopped, because only 1 of 3 nodes is up. Start node1, node3 "
+    )
+    assert not any("recover" in each.text or len(each.text) > 160 for each in found)
 
 
 @pytest.mark.parametrize(

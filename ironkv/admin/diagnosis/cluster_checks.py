@@ -67,6 +67,11 @@ def _reach(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[Fi
     emptied = voters & {node.id for node in up if node.is_recovering}
     intact = [node for node in up if not node.is_recovering]
     has_majority = 2 * len(working - emptied) > len(voters)
+    # A node that is loading may complete the majority in a moment.
+    is_outage = bool(up) and 2 * len(working | {node.id for node in nodes if node.loading}) <= len(voters)
+    if is_outage:  # this comes first, because the other errors only follow from it
+        missing = sorted(voters - working - {node.id for node in nodes if node.loading})
+        yield trouble("majority", _most_are_down(intact or up, missing, len(voters)))
     for node in nodes:
         if not node.why:
             continue
@@ -88,13 +93,13 @@ def _reach(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[Fi
         else:
             since = max(view.get("offline_since") or 0 for view in views[node.id]) or None
             when = f" since {SINCE}" if since else ""
-            start = _how_to_start(node, up, has_majority=has_majority)
-            yield trouble("nodes", f"{node.id} is down{when}. {result}. {start}", since).about(node.id)
-    # A node that is loading may complete the majority in a moment.
-    if up and 2 * len(working | {node.id for node in nodes if node.loading}) <= len(voters):
-        yield trouble("majority", _most_are_down(intact or up, has_voters=bool(working)))
+            start = _how_to_start(node, up)
+            if not is_outage:
+                start = f"{result}. {start}. {_if_corrupt(has_majority=has_majority)}"
+            yield trouble("nodes", f"{node.id} is down{when}. {start}", since).about(node.id)
     # All nodes of a new cluster are recovering until its first leader has reached them.
-    elif intact and 2 * len(voters - emptied) <= len(voters) and emptied and leader_of(up) is None:
+    lacks_data = bool(intact and emptied) and 2 * len(voters - emptied) <= len(voters)
+    if lacks_data and not is_outage and leader_of(up) is None:
         yield trouble(
             "majority",
             f"no leader can be elected, because too many nodes have started without their data: "
@@ -139,35 +144,50 @@ def _why_no_answer(node: NodeStatus) -> str:
     )
 
 
-def _how_to_start(node: NodeStatus, up: Sequence[NodeStatus], *, has_majority: bool) -> str:
+def _how_to_start(node: NodeStatus, up: Sequence[NodeStatus]) -> str:
     """Return the advice for starting a node that is down.
 
     The command comes from the setting `node.start_command` of a running node, because all nodes are started
-    alike. The running nodes do not know why this one stopped, so the advice also covers a corrupt data
-    directory. Emptying that directory is recommended only while a majority is intact, because otherwise it
-    may hold the only copy of some writes.
+    alike.
     """
     commands = [command for other in up if (command := other.config.get("node.start_command"))]
-    start = f"Start ironkv-server on {node.host}"
     if commands:
-        start = f"Start it with `{commands[0].replace('{id}', node.id)}`"
+        return f"Start it with `{commands[0].replace('{id}', node.id)}`"
+    return f"Start ironkv-server on {node.host}"
+
+
+def _if_corrupt(*, has_majority: bool) -> str:
+    """Return the advice for a corrupt data directory. The running nodes do not know why a node has stopped.
+
+    Emptying that directory is recommended only while a majority is intact, because otherwise it may hold the
+    only copy of some writes.
+    """
     remedy = "keep its data directory, and start the other nodes first"
     if has_majority:
         remedy = "move its data directory away and start it again: it copies the data from the other nodes"
-    return f"{start}. If it exits with status 70 because its journal or snapshot is corrupt, {remedy}"
+    return f"If it exits with status 70 because its journal or snapshot is corrupt, {remedy}"
 
 
-def _most_are_down(up: Sequence[NodeStatus], *, has_voters: bool) -> str:
+def _most_are_down(up: Sequence[NodeStatus], missing: Sequence[str], voters: int) -> str:
+    """Say which voters to start. `ironkv recover` can lose writes, so a guide must explain it first."""
     if any(node.waits_for_operator for node in up):
         return (
             "a majority of the nodes does not answer at the addresses that the cluster has recorded. If the "
             "nodes have new addresses, run `ironkv relocate SETTINGS_FILE` for each, which loses no data. Otherwise start them, or "
             "see docs/guides/repair.md#when-a-majority-is-lost-for-good"
         )
-    state = "too few nodes are up to form a majority"
-    if not has_voters:
-        state = f"no voter is up, and {_most_current(up).id} has no vote, so it cannot become the leader"
-    return f"{state}. If the missing nodes are lost for good, {_how_to_recover(up)}"
+    start = f"Start {', '.join(missing)} with the existing data"
+    working = voters - len(missing)
+    if not working:  # a standby exists for the loss of all voters
+        return (
+            f"no voter is up, and {_most_current(up).id} has no vote, so it cannot become the leader. {start}. "
+            f"If the voters are lost for good, {_how_to_recover(up)}"
+        )
+    guide = "shards.md#repair-a-shard" if "shard_name" in up[0].info else "repair.md"
+    return (
+        f"writes have stopped, because only {working} of {voters} nodes {'is' if working == 1 else 'are'} up. "
+        f"{start}. If that fails, see docs/guides/{guide}"
+    )
 
 
 def _most_current(up: Sequence[NodeStatus]) -> NodeStatus:
