@@ -121,6 +121,7 @@ class ReadAhead:
             self._watch(STALL_S)
         elif room >= 0:
             self.read_on(min(STEP_BYTES, room + 1))
+            connection.look_for_subscribe()
         else:
             log.warning(
                 "Closing client that reached max query buffer length: %s has sent %d bytes that cannot run "

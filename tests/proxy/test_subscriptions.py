@@ -8,7 +8,6 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
-from ironkv.proxy.client.client_socket import OUTPUT_MAX
 from ironkv.proxy.client.pubsub import subscription_links
 from ironkv.proxy.client.pubsub.subscription_link import SubscriptionLink
 from ironkv.proxy.cluster import link
@@ -81,18 +80,6 @@ def test_writes_do_not_wait_for_a_blocked_subscriber(
     app.ask("HELLO 3")
     app.send(*requests)
     assert writer.ask("INCR n") == [1]
-
-
-def test_writes_wait_only_briefly_for_a_subscriber_that_does_not_read(
-    proxy: VirtualProxy, app: Application
-) -> None:
-    writer = proxy.client()
-    writer.ask(b"SET large " + b"x" * 2 * OUTPUT_MAX)
-    app.end.pause_reading()
-    app.send("GET large").send("SUBSCRIBE a")
-    assert writer.ask("INCR n") == [], "the subscriber may only be amid a large reply"
-    proxy.cluster.advance(200)
-    assert writer.take() == [1]
 
 
 def test_writes_do_not_wait_for_the_later_requests_of_a_subscriber(

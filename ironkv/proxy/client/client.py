@@ -13,7 +13,6 @@ below, which share a `ClientContext`. Each component uses only those that are fu
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
@@ -30,11 +29,9 @@ from ironkv.proxy.client.responder import Responder
 from ironkv.proxy.cluster.shard import ProxyShard
 from ironkv.proxy.core import ProxyCore
 from ironkv.proxy.requests import is_write
+from ironkv.request_rules.buffer_limits import has_subscribe
 
 TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
-SEARCHED: Final = 1024
-"""Bytes at the beginning of each arriving chunk that are searched for a SUBSCRIBE."""
-_has_subscribe = re.compile(rb"\*\d+\r\n\$\d+\r\n[ps]?subscribe\r\n", re.IGNORECASE).search
 
 MakeSocket: TypeAlias = Callable[[ProxyCore, SocketOwner], ClientSocket]
 
@@ -116,10 +113,8 @@ class ProxyClient(ClientPart):
         return self._socket.parser.trusted
 
     @property
-    def slow_s(self) -> float:
-        if not self._socket.is_slow:
-            return 0.0
-        return self._proxy.now - self._socket.slow_since
+    def is_subscriber(self) -> bool:
+        return self._subscriptions.is_active or self._queue.is_subscribing
 
     # -- opening and closing
 
@@ -181,7 +176,8 @@ class ProxyClient(ClientPart):
             return True
         # Look for SUBSCRIBE in the raw bytes. The request stays unparsed while an earlier one is in flight,
         # and the writes of other clients could overtake it meanwhile (`ProxyCore.is_behind_subscription`).
-        if _has_subscribe(data, 0, SEARCHED) and self._state.is_logged_in and not self._socket.closing:
+        if self._state.is_logged_in and has_subscribe(data) and not self._socket.closing:
+            self._queue.is_subscribing = True
             self._queue.has_unparsed_subscribe = True
             self._proxy.begin_subscribing(self)
         return False
@@ -231,7 +227,7 @@ class ProxyClient(ClientPart):
                 socket.ending = True
 
             # 1. Wait for the application to read its replies. That wait is not the leader's fault.
-            if socket.is_slow:
+            if socket.is_slow and socket.must_pause():
                 self._queue.stuck_at = None
                 if self._client.wave is not None:
                     self._client.wave.restart_deadline()

@@ -53,6 +53,8 @@ WITHOUT_KEYS: Final = (
     "GET s1 | | RESET",
     "SSUBSCRIBE news | | SUNSUBSCRIBE news other; SUBSCRIBE news; QUIT; PING",
     "PSUBSCRIBE * | !slow | | | | PUNSUBSCRIBE * x",
+    "HELLO 3 | !slow | 9*ECHO <large>; SUBSCRIBE news | ECHO <large> | UNSUBSCRIBE; ECHO <large> | "
+    "PSUBSCRIBE n* |",
     "PUBLISH news 1; SPUBLISH news 2; PUBSUB CHANNELS; PUBSUB NUMSUB news; PUBSUB NUMPAT | "
     f"{_CALL} PUBLISH news 3",
     f"PUBSUB SHARDCHANNELS n*; PUBSUB SHARDNUMSUB news | {_CALL} SPUBLISH news 4; {_CALL} INFO clients",

@@ -24,6 +24,7 @@ from ironkv.proxy.client.connection_state import ConnectionState
 from ironkv.proxy.client.request_queue import RequestQueue
 from ironkv.proxy.cluster.link_queue import LinkQueues
 from ironkv.proxy.core import ProxyCore
+from ironkv.request_rules.buffer_limits import has_subscribe
 from ironkv.resp.parser import SINGLE
 
 DEPOSED_S: Final = 1.5
@@ -46,8 +47,6 @@ class RelayContext(NamedTuple):
 
 class RelayedClient:
     """A client of the source. Implements `ServedClient` and `SocketOwner`, which document its methods."""
-
-    slow_s = 0.0
 
     def __init__(self, context: RelayContext, make_socket: MakeSocket) -> None:
         self._context = context
@@ -76,7 +75,7 @@ class RelayedClient:
         if link is None:
             self._begin()
             return
-        if socket.is_slow:  # that wait is not the source's fault
+        if socket.is_slow and socket.must_pause():  # that wait is not the source's fault
             self._leaving_at = None
             link.connection.pause()
             return
@@ -200,6 +199,10 @@ class RelayedClient:
         return self._queue.is_blocked
 
     @property
+    def is_subscriber(self) -> bool:
+        return self._queue.is_subscribing or (self._link is not None and bool(self._link.channels))
+
+    @property
     def is_trusted(self) -> bool:
         return self.socket.parser.trusted
 
@@ -221,6 +224,8 @@ class RelayedClient:
     def take_input(self, data: bytes) -> bool:
         """Queue a single request of an idle client at once, and return True. Most input is like that."""
         socket = self.socket
+        if self.is_trusted and has_subscribe(data):
+            self._queue.is_subscribing = True
         if self._queue.requests or socket.has_input or socket.is_gathering or self._has_all_input:
             return False
         args = socket.parser.single(data) if len(data) < SINGLE else None

@@ -98,8 +98,6 @@ class SubscriptionLinks:
         """Request that makes a node count a link's subscriptions, under one name for all links."""
         self._merge = MessageMerge()
         self.began_at = 0.0
-        self._above_soft_since: float | None = None
-        """Time since which the client's unsent output exceeds `SubscriberLimit.soft`; None if it does not."""
 
         # The links.
         self._links: dict[str, SubscriptionLink] = {}
@@ -241,7 +239,7 @@ class SubscriptionLinks:
 
     def on_chunk_end(self, size: int) -> None:
         self._socket.flush()
-        self._enforce_output_limit()
+        self._socket.enforce_output_limit()
         self._proxy.charge_buffer(size)
 
     def on_failed(self, link: SubscriptionLink, reason: str) -> None:
@@ -250,27 +248,6 @@ class SubscriptionLinks:
             self.check()
         else:
             self._shard.watch.request_check(self)
-
-    def _enforce_output_limit(self) -> None:
-        """Disconnect a subscriber whose unread messages exceed `client-output-buffer-limit pubsub`.
-
-        The proxy must enforce this limit itself. Backpressure cannot slow messages down, because publishers
-        do not wait for subscribers. So the proxy reads all messages from the nodes, and the nodes never
-        notice that this client is slow.
-        """
-        socket = self._socket
-        unsent = socket.unsent_bytes if self.has_subscriptions else 0
-        limit = self._shard.tracker.subscriber_limit
-        now = self._proxy.now
-        if not limit.soft or unsent < limit.soft:
-            self._above_soft_since = None
-        elif self._above_soft_since is None:
-            self._above_soft_since = now
-        is_too_long = self._above_soft_since is not None and now - self._above_soft_since > limit.soft_s
-        if is_too_long or 0 < limit.hard <= unsent:
-            socket.evict("client-output-buffer-limit")
-        elif unsent:
-            self.check_later(CHECK_S)  # the soft limit may expire, or an operator may lower a limit
 
     # -- trust
 
@@ -360,7 +337,7 @@ class SubscriptionLinks:
             self._ask_trusted()
         self.check()
         self._socket.flush()
-        self._enforce_output_limit()
+        self._socket.enforce_output_limit()
 
     def _is_settled(self) -> bool:
         """Return whether the links are stable, so that the periodic check can stop.

@@ -14,6 +14,7 @@ from ironkv.modules.migration.proxy.route import Destination, Route
 from ironkv.modules.migration.state.switch import RelayState
 from ironkv.proxy.client.client_socket import INPUT_MAX
 from ironkv.proxy.cluster.link import HOLD_MAX, NodeAddress, NodeLink
+from ironkv.request_rules.buffer_limits import SubscriberLimit
 from ironkv.system import clock
 from tests.modules.migration.proxy.virtual import ModelSource, VirtualRelay, follow, has_switched
 from tests.node.virtual import Cluster, VirtualNode
@@ -327,6 +328,19 @@ def test_replies_are_delivered_before_the_move(
     cluster.advance(500)
     assert client.take()[1:] == AT_SOURCE
     assert client.ask("RPUSH k moved") == [1]
+
+
+def test_a_subscriber_that_does_not_read_is_closed_but_not_paused(
+    proxy: VirtualRelay, source: ModelSource
+) -> None:
+    proxy.proxy.shards.first.tracker.subscriber_limit = SubscriberLimit(1_000_000)
+    client = proxy.client()
+    client.end.pause_reading()
+    client.send("BIG 6").send("SUBSCRIBE a").send("SUBSCRIBE b")
+    assert source.executed == [b"6", b"a", b"b"]
+    assert proxy.proxy.statistics.evicted_clients == 0
+    client.send("BIG 6")
+    assert proxy.proxy.statistics.evicted_clients == 1
 
 
 def test_a_slow_source_slows_the_client(cluster: Cluster, proxy: VirtualRelay, source: ModelSource) -> None:

@@ -65,6 +65,9 @@ class ModelConnection(asyncio.Protocol):
                 self.end.write(b"-NOREPLICAS source\r\n")
             elif self._is_in_multi:
                 self.end.write(b"+QUEUED\r\n")
+            elif words[0] == b"SUBSCRIBE":
+                self._source.executed.append(words[1])
+                self.end.write(b"*3\r\n$9\r\nsubscribe\r\n$%d\r\n%b\r\n:1\r\n" % (len(words[1]), words[1]))
             elif words[0] == b"BLPOP":
                 if timeout_s := float(words[-1]):
                     self._cluster.at(1000 * timeout_s, lambda: self.end.write(b"*-1\r\n"))
