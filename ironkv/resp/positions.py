@@ -19,3 +19,8 @@ EVENTS: Final = 2
 """Origin of keyspace notifications, with numbers as for `LOG`. A node may have them disabled."""
 FIRST_PROCESS: Final = 3
 """Lowest origin that is the random id of a node's process, which numbers the messages of its clients."""
+
+COUNTING: Final = b">1\r\n$8\r\ncounting\r\n"
+"""Push to a proxy: the other nodes do not yet know of the change of subscriptions that it has just made."""
+COUNTED: Final = b">1\r\n$7\r\ncounted\r\n"
+"""Push to a proxy: the wait that the oldest open `COUNTING` has announced is over."""

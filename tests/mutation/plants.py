@@ -1841,7 +1841,7 @@ PLANTS: Final = (
     Plant(
         "a subscriber gives up a slow node before it has a replacement",
         "proxy/client/pubsub/subscription_links.py",
-        "(can_spare and self._is_changing) or",
+        "(can_spare and self._is_awaited) or",
         "can_spare or",
         ("tests/proxy/test_subscriptions.py",),
     ),

@@ -80,8 +80,8 @@ class SubscriptionLinkCommands(Feature, Observer):
     def count_subscriptions(self, client: Client, args: Args) -> Reply:
         """IRONKV FEED-COUNT name: make PUBLISH count the link's new subscriptions as receivers.
 
-        `name` identifies the proxy's client, so that its links to two nodes count only once. The reply is
-        delayed until the other nodes count the subscriptions, too.
+        `name` identifies the proxy's client, so that its links to two nodes count only once. The proxy
+        learns when the other nodes count the subscriptions, too (`PubSub.hold_until_counted`).
         """
         if not client.authenticated:
             raise CommandError(NOAUTH)

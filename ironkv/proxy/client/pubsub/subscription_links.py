@@ -31,6 +31,12 @@ were published earlier. Messages could also be lost. Suppose that link A unsubsc
 message 6 of that channel, and delivers message 7 of another. When message 6 then arrives on link B, it would
 be dropped as a duplicate.
 
+**A slow follower must not delay a change**, because the writes of the proxy's other clients wait for each
+SUBSCRIBE. There are two ways in which it could. If the client has a link to that follower, the link is *late*
+for a step that the leader's link has completed, and is replaced by a link to another node. And every node
+waits until the slow follower has counted the change. Only the client's output waits for that, from the
+confirmations onward. The change itself is complete, and the client's next request runs.
+
 **An idle subscriber costs no CPU time.** Its periodic check runs only while its links are being opened or
 changed. At other times, `node_watch`, which watches the nodes for all subscribers, wakes it when a node
 fails, lags behind, or becomes the leader.
@@ -59,6 +65,13 @@ UNUSED_S: Final = 5.0
 """Seconds for which links without subscriptions stay open, because many clients soon subscribe again."""
 SILENT_S: Final = 1.0
 """Seconds without an answer after which a link is replaced."""
+LATE_S: Final = 0.05
+"""Seconds for which a change waits for a follower's link after the leader's link has answered.
+
+If all followers are far away, a replacement would be just as late, and the client would never have two links.
+So each replacement doubles the time, until no link has been late for `LATE_MEMORY_S`.
+"""
+LATE_MEMORY_S: Final = 60.0
 RETRY_FIRST_S: Final = 0.2
 """Seconds before a node is retried after its link has failed. Each further failure doubles the pause."""
 RETRY_MAX_S: Final = 30.0
@@ -86,9 +99,18 @@ class SubscriptionLinks:
     """
 
     def __init__(
-        self, socket: ClientSocket, state: ConnectionState, shard: ProxyShard, on_changed: Callable[[], None]
+        self,
+        socket: ClientSocket,
+        state: ConnectionState,
+        shard: ProxyShard,
+        on_changed: Callable[[], None],
+        on_counted: Callable[[], None],
     ) -> None:
-        """Call `on_changed` when all links have made a change. The caller must then call `release`."""
+        """Call `on_changed` when all links have made a change. The caller must then call `release`.
+
+        Call `on_counted` whenever one of the `open_counts` may have ended.
+        """
+        self.on_counted = on_counted
         self._shard = shard
         self._on_changed = on_changed
         self._socket = socket
@@ -120,6 +142,11 @@ class SubscriptionLinks:
         self._held: list[LinkMessage] = []
         """Messages that must follow the confirmations."""
         self._held_bytes = 0
+        self._late_since: float | None = None
+        """Time at which a check first found that the present step waits only for followers."""
+        self._patience_s = LATE_S
+        """Seconds after which a late link is replaced."""
+        self._replaced_late_at = 0.0
 
     @property
     def has_subscriptions(self) -> bool:
@@ -129,6 +156,11 @@ class SubscriptionLinks:
     def memory(self) -> int:
         """Approximate bytes of the messages that wait here and in the links."""
         return self._held_bytes + sum(link.memory for link in self._links.values())
+
+    def open_counts(self) -> list[tuple[SubscriptionLink, int]]:
+        """Return the links whose nodes wait for other nodes' counts, each with its `counts_begun`."""
+        links = self._links.values()
+        return [(link, link.counts_begun) for link in links if link.counts_ended < link.counts_begun]
 
     def close(self) -> None:
         """Close all links and forget all subscriptions. A later `change` begins anew."""
@@ -140,6 +172,7 @@ class SubscriptionLinks:
         self._forget_change()
         self._shard.watch.watchers.pop(self, None)
         self._shard.watch.single_linked.discard(self)
+        self.on_counted()
 
     # -- changes of the subscriptions
 
@@ -155,7 +188,8 @@ class SubscriptionLinks:
             self._subscribing = [name for name in names if name not in active]
             if not active:
                 self.began_at = self._proxy.network.now()
-                self._pauses.clear()  # an old pause could outlast the deadline of this subscription
+                # An old pause could outlast the deadline of this subscription. But its node is tried last.
+                self._pauses = dict.fromkeys(self._pauses, _NodePause(self._proxy.now, RETRY_FIRST_S / 2))
         if self._subscribing:
             self._change_all(one_by_one(b"subscribe", self._subscribing))
         elif self._unsubscribing:
@@ -163,6 +197,7 @@ class SubscriptionLinks:
         self.check()
 
     def _change_all(self, requests: list[Args]) -> None:
+        self._late_since = None
         for link in self._links.values():
             link.change(requests)
 
@@ -172,6 +207,8 @@ class SubscriptionLinks:
         for link in links:
             link.hurry()
         if any(link.is_changing for link in links):
+            if not all(link.is_changing for link in links):
+                self.check_later(self._patience_s / 2)
             return
         if self._subscribing:
             if links:  # otherwise wait until a node accepts a link
@@ -306,10 +343,11 @@ class SubscriptionLinks:
         is_subscribed = bool(self._merge.since or self._subscribing)
         self._mark_suspects()
         self._drop_unresponsive()
+        self._drop_late()
         self._drop_surplus()
         if self._socket.closing:
             return
-        if not (is_subscribed or self._is_changing) and self._proxy.now - self._changed_at >= UNUSED_S:
+        if not (is_subscribed or self._is_awaited) and self._proxy.now - self._changed_at >= UNUSED_S:
             self.close()
             return
         if is_subscribed:
@@ -335,9 +373,16 @@ class SubscriptionLinks:
         self._timer = None
         if any(link.start and not link.is_trusted for link in self._links.values()):
             self._ask_trusted()
+        for link, _ in self.open_counts():
+            link.ask_progress()  # if its node has frozen since, only an unanswered request shows that
         self.check()
         self._socket.flush()
         self._socket.enforce_output_limit()
+
+    @property
+    def _is_awaited(self) -> bool:
+        """Whether the client waits for the links, because a change is incomplete or not counted yet."""
+        return self._is_changing or bool(self.open_counts())
 
     def _is_settled(self) -> bool:
         """Return whether the links are stable, so that the periodic check can stop.
@@ -345,7 +390,7 @@ class SubscriptionLinks:
         That is the case if no timeout and no retry is pending. Checks start again when the client changes its
         subscriptions, when a link connects or fails, or when `node_watch` reports a change.
         """
-        if self._is_changing or not self._merge.since or self._surplus() is not None:
+        if self._is_awaited or not self._merge.since or self._surplus() is not None:
             return False
         if not all(link.is_waiting or link.is_settled for link in self._links.values()):
             return False
@@ -376,6 +421,7 @@ class SubscriptionLinks:
         if self._links.pop(link.node, None) is None:
             return
         link.close()
+        self.on_counted()
         self._lengthen_pause(link)
         self._update_risk()
         if not self._merge.since:
@@ -438,10 +484,46 @@ class SubscriptionLinks:
                 continue  # a new link would have to repeat all parts, and would serve the client no sooner
             elif link in slow:
                 can_spare = has_good_link or (not self._merge.since and link.node not in reachable)
-                if (can_spare and self._is_changing) or not link.is_trusted or link.silent_s > timeout_s:
+                if (can_spare and self._is_awaited) or not link.is_trusted or link.silent_s > timeout_s:
                     self._drop(link, "no answer")
             elif not link.is_trusted and link.start is not None and now - link.started_at > timeout_s:
                 self._socket.give_up(f"the subscriber has missed messages that node {link.node} delivered")
+
+    def _drop_late(self) -> None:
+        """Drop the links to followers that keep a change waiting, so that other nodes can replace them."""
+        late = self._late_links()
+        now = self._proxy.now
+        if not late:
+            self._late_since = None
+            return
+        if self._late_since is None:
+            # The time begins only now. If the proxy itself has stalled, the answers may be in its sockets.
+            self._late_since = now
+            if now - self._replaced_late_at > LATE_MEMORY_S:
+                self._patience_s = LATE_S
+        for link in late:
+            if min(now - self._late_since, link.silent_s) >= self._patience_s:
+                self._patience_s = min(2 * self._patience_s, SILENT_S)
+                self._replaced_late_at = now
+                self._drop(link, "too slow")
+
+    def _late_links(self) -> list[SubscriptionLink]:
+        """Return the links that still owe a step which the leader's link has made, and that can be spared.
+
+        The leader's link is never late. While the leader is slow, all writes wait anyway. The same is true of
+        the only follower that is left.
+        """
+        tracker = self._shard.tracker
+        at_leader = self._links.get(tracker.leader.id) if tracker.leader is not None else None
+        if not self._is_changing or at_leader is None or at_leader.is_changing:
+            return []
+        if at_leader not in self._healthy() or len(tracker.nodes()) <= 2:
+            return []
+        return [
+            link
+            for link in self._links.values()
+            if link.is_changing and not link.is_restoring and (at_leader.has_events or not link.has_events)
+        ]
 
     def _has_accepted(self, link: SubscriptionLink) -> bool:
         """Return whether a link's node has accepted all subscriptions, or is on its way to accepting them.

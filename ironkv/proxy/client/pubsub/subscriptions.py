@@ -7,7 +7,8 @@ client-side caching.
 
 Published messages arrive on separate connections to two nodes (`subscription_links`). The proxy holds the
 leader's confirmations back until those connections have made the same change. Otherwise the client could miss
-a message that is published after the confirmation.
+a message that is published after the confirmation. The confirmations also wait until all nodes count the
+change, so that PUBLISH returns the right number everywhere. That wait delays only the client's output.
 
 In a sharded cluster, the client is subscribed on every shard, because a transaction or a script publishes on
 the shard where it runs. A new shard should get the subscriptions before it gets its first slots. If it does
@@ -22,6 +23,7 @@ from typing import Final
 from ironkv.proxy.client.client_socket import ClientSocket
 from ironkv.proxy.client.connection_state import ConnectionState
 from ironkv.proxy.client.pubsub.message_merge import Name
+from ironkv.proxy.client.pubsub.subscription_link import SubscriptionLink
 from ironkv.proxy.client.pubsub.subscription_links import SubscriptionLinks, one_by_one
 from ironkv.proxy.cluster.shard import ProxyShard
 from ironkv.proxy.replies import INVALIDATE_CHANNEL, PUSH, decode
@@ -37,7 +39,8 @@ class ClientSubscriptions:
     """Subscriptions of one client of the proxy."""
 
     __slots__ = (
-        "_changing", "_confirmations", "_due", "_joined", "_links", "_names", "_socket", "_state", "_unsent",
+        "_changing", "_confirmations", "_due", "_joined", "_links", "_names", "_socket", "_state",
+        "_uncounted", "_unsent",
     )  # fmt: skip
 
     def __init__(self, socket: ClientSocket, state: ConnectionState) -> None:
@@ -54,6 +57,8 @@ class ClientSubscriptions:
         """The links that take part in the change under way."""
         self._unsent: list[bytes] = []
         """Confirmations that the client gets when that change is complete, and messages behind them."""
+        self._uncounted: list[list[tuple[SubscriptionLink, int]]] = []
+        """For each `ClientSocket.hold_output`, the `SubscriptionLinks.open_counts` for which it waits."""
         self._joined: dict[ProxyShard, int | None] = {}
         """New shards at which the client may have subscribed too late, each with the poll that will tell."""
 
@@ -163,7 +168,7 @@ class ClientSubscriptions:
                 self._add_links(shard)
 
     def _add_links(self, shard: ProxyShard) -> SubscriptionLinks:
-        links = SubscriptionLinks(self._socket, self._state, shard, self._on_changed)
+        links = SubscriptionLinks(self._socket, self._state, shard, self._on_changed, self._on_counted)
         self._links[shard] = links
         return links
 
@@ -178,6 +183,10 @@ class ClientSubscriptions:
         changing = self._changing
         if not all(links.has_changed for links in changing):
             return
+        counts = [count for links in changing for count in links.open_counts()]
+        if counts:
+            self._uncounted.append(counts)
+            self._socket.hold_output()
         for wire in self._unsent:
             self._socket.push(wire)
         self._unsent = []
@@ -186,6 +195,13 @@ class ClientSubscriptions:
             links.release()
         self._socket.flush()
         self._socket.proxy.network.call_later(0, self._socket.owner.advance)
+
+    def _on_counted(self) -> None:
+        """Send the confirmations of the changes that all nodes now count, and the output behind them."""
+        uncounted = self._uncounted
+        while uncounted and all(link.counts_ended >= begun for link, begun in uncounted[0]):
+            del uncounted[0]
+            self._socket.release_output()
 
     # -- shards that come and go
 
