@@ -7,7 +7,8 @@
 # console asks for the token. `--profile monitoring` adds Prometheus on 9090 and Grafana on 3000 (user admin), with the
 # dashboard of deploy/grafana and the alerts of deploy/prometheus.
 #
-# Applications connect to the proxy on 6378, which hides failovers from them.
+# Applications connect to the proxy on 6378, which hides failovers from them. Web processes use its port 6377, on
+# which requests fail in an outage instead of waiting. IRONKV_FAIL_FAST_PORT in .env changes that port, and 0 closes it.
 #
 # The nodes upload every write to the volume `archive`. This lets you undo a mistake, but not the loss of this machine.
 # To upload to a bucket, add IRONKV_ARCHIVE_URL=s3://BUCKET/PREFIX and the AWS_ variables below to .env (docs/guides/archive.md).
@@ -80,7 +81,13 @@ services:
     network_mode: host
     depends_on: [node1, node2, node3]
     entrypoint: ["ironkv", "proxy"]
-    command: ["--port", "6378", "--http-port", "8378", "127.0.0.1:6379", "127.0.0.1:6381", "127.0.0.1:6383"]
+    command:
+      - --port=6378
+      - --fail-fast-port=${IRONKV_FAIL_FAST_PORT:-6377}
+      - --http-port=8378
+      - 127.0.0.1:6379
+      - 127.0.0.1:6381
+      - 127.0.0.1:6383
     environment:
       IRONKV_HTTP_PORT: "8378" # for the health check of the image
 

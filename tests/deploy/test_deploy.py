@@ -72,7 +72,9 @@ def test_each_compose_service_is_a_node_of_the_cluster(name: str) -> None:
 
 def test_compose_proxy_names_the_published_ports() -> None:
     proxy = compose()["services"]["proxy"]
-    options = parse([*proxy["entrypoint"][1:], *proxy["command"]])
+    with_defaults = [re.sub(r"\$\{\w+:-(.*)\}", r"\1", word) for word in proxy["command"]]
+    options = parse([*proxy["entrypoint"][1:], *with_defaults])
+    assert (options.port, options.fail_fast_port) == (6378, 6377)
     assert [port for _, port in options.nodes] == [6379, 6381, 6383]
     assert str(options.http_port) == proxy["environment"]["IRONKV_HTTP_PORT"]
 

@@ -174,6 +174,8 @@ def test_secrets_can_be_supplied() -> None:
         ),
         (REQUIRED | {"restore": {"from": "s3://b/p"}}, r"restore\.from restores into a single node"),
         (REQUIRED | {"replicas": 1}, r"replicas \(1\) is less than founders \(3\)"),
+        ({**REQUIRED, "proxy": {"enabled": True, "failFastPort": 6379}}, "failFastPort must be a port"),
+        ({**REQUIRED, "proxy": {"enabled": True, "failFastPort": True}}, "failFastPort must be a port"),
     ],
 )
 def test_values_that_would_break_a_cluster_are_refused(values: dict[str, Any], reason: str) -> None:
@@ -307,6 +309,21 @@ def test_the_proxy_is_a_deployment_of_its_own(values: dict[str, Any]) -> None:
     assert options.failover_timeout == 30
     has_tls = "tls" in options
     assert has_tls == (options.tls_port == 6379) == ("volumes" in pod["spec"]) == (values is EVERYTHING)
+
+
+@pytest.mark.parametrize(("port", "opened"), [(None, [6379]), (0, [6379]), (6380, [6379, 6380])])
+def test_the_service_of_the_proxy_can_have_a_fail_fast_port(port: int | None, opened: list[int]) -> None:
+    kubernetes_validate = pytest.importorskip("kubernetes_validate")
+    found = objects({**REQUIRED, "proxy": {"enabled": True, "failFastPort": port}})
+    deployment = one(found, "Deployment")
+    (service,) = [each for each in of_kind(found, "Service") if each["metadata"]["name"] == "ironkv-proxy"]
+    for each in (deployment, service):
+        kubernetes_validate.validate(each, "1.25", strict=True)
+    (container,) = deployment["spec"]["template"]["spec"]["containers"]
+    assert parse([*container["command"][1:], *container["args"]]).fail_fast_port == (port or 0)
+    targets = {each["name"]: each["containerPort"] for each in container["ports"]}
+    assert [each["port"] for each in service["spec"]["ports"]] == opened
+    assert [targets[each["targetPort"]] for each in service["spec"]["ports"]] == opened
 
 
 def test_the_proxy_knows_a_second_shard_in_case_the_first_is_down() -> None:

@@ -2,6 +2,10 @@
 {{- if (.Values.proxy).enabled }}
 {{- $name := include "ironkv.fullname" . -}}
 {{- $proxy := .Values.proxy -}}
+{{- $failFastPort := int $proxy.failFastPort -}}
+{{- if or (ne (toString $failFastPort) (toString ($proxy.failFastPort | default 0))) (has $failFastPort (list 6379 8379)) -}}
+{{- fail "proxy.failFastPort must be a port other than 6379 and 8379, such as 6380, or 0 for none" -}}
+{{- end -}}
 {{- /* Other labels than the nodes have, so that their services and policies do not select these pods. */ -}}
 {{- $selector := dict "app.kubernetes.io/name" (printf "%s-proxy" .Chart.Name) "app.kubernetes.io/instance" .Release.Name | toJson -}}
 apiVersion: apps/v1
@@ -61,6 +65,9 @@ spec:
             - --http-bind=0.0.0.0
             - --http-port=8379
             - --log-format=json
+            {{- with $failFastPort }}
+            - --fail-fast-port={{ . }}
+            {{- end }}
             {{- if .Values.tls.enabled }}
             - --tls-port=6379
             - --tls-cert-file=/etc/ironkv/tls/tls.crt
@@ -85,6 +92,9 @@ spec:
             {{- end }}
           ports:
             - {name: redis, containerPort: 6379}
+            {{- with $failFastPort }}
+            - {name: redis-fail-fast, containerPort: {{ . }}}
+            {{- end }}
             - {name: http, containerPort: 8379}
           livenessProbe:
             httpGet: {path: /livez, port: http}
@@ -118,6 +128,9 @@ spec:
   selector: {{ $selector }}
   ports:
     - {name: redis, port: 6379, targetPort: redis}
+    {{- with $failFastPort }}
+    - {name: redis-fail-fast, port: {{ . }}, targetPort: redis-fail-fast}
+    {{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
