@@ -38,6 +38,7 @@ class Cluster(NodeSet):
         self.directory = self._workspace.directory
         self._settings = settings or {}
         self._proxy: Proxy | None = None
+        self._fail_fast_proxy: Proxy | None = None
         ports = free_ports(3 * size)
         members = [(f"node{i + 1}", ports[3 * i], ports[3 * i + 1]) for i in range(size)]
         http_ports = {members[i][0]: ports[3 * i + 2] for i in range(size)}
@@ -58,6 +59,14 @@ class Cluster(NodeSet):
     def url(self) -> str:
         """URL of a proxy for the nodes, so that its clients stay connected through `kill_leader`."""
         return self.proxy().url
+
+    @property
+    def fail_fast_url(self) -> str:
+        """URL of a proxy's port for web processes, whose requests get CLUSTERDOWN in an outage."""
+        # This is a second proxy, because `proxy` may run an older version that does not have the option.
+        if self._fail_fast_proxy is None:
+            self._fail_fast_proxy = Proxy(self._workspace, self.nodes, fail_fast=True)
+        return self._fail_fast_proxy.url
 
     def proxy(self) -> Proxy:
         """Return the cluster's proxy. The first call starts it, and raises RuntimeError if that fails."""
@@ -111,8 +120,9 @@ class Cluster(NodeSet):
 
     def close(self) -> None:
         """Kill all nodes and delete the directory. No data is kept, so no node needs to stop gracefully."""
-        if self._proxy is not None:
-            self._proxy.kill()
+        for proxy in (self._proxy, self._fail_fast_proxy):
+            if proxy is not None:
+                proxy.kill()
         for node in self.nodes:
             node.resume()
         self.kill_all()

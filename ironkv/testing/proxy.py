@@ -15,17 +15,22 @@ from ironkv.testing.workspace import Workspace
 class Proxy:
     """An `ironkv proxy` in front of a test's nodes. It runs in a child process, on a free port.
 
-    It uses TLS if the nodes do.
+    It uses TLS if the nodes do. With `fail_fast`, `port` and `url` are those of its `--fail-fast-port`.
     """
 
-    def __init__(self, workspace: Workspace, nodes: Sequence[Node]) -> None:
+    def __init__(self, workspace: Workspace, nodes: Sequence[Node], *, fail_fast: bool = False) -> None:
         """Start the proxy, and wait until it listens. Raises RuntimeError with its log."""
         [self.port] = free_ports(1)
         first = nodes[0]
         self.url = first.url.removesuffix(f"{first.host}:{first.port}") + f"127.0.0.1:{self.port}"
         self.log_path = workspace.directory / "ironkv_proxy.log"
+        if fail_fast:
+            [unused_port] = free_ports(1)
+            words = [*proxy_command_line(unused_port, first), "--fail-fast-port", str(self.port)]
+        else:
+            words = proxy_command_line(self.port, first)
         # A test on a busy machine must not fail because an election is slow.
-        words = [*proxy_command_line(self.port, first), "--failover-timeout", str(TIMEOUT)]
+        words += ["--failover-timeout", str(TIMEOUT)]
         words += [node.address for node in nodes]
         if first.settings.tls is not None:  # the certificate of a test may be for any name
             words.append("--insecure")

@@ -78,6 +78,15 @@ def test_the_url_of_a_cluster_survives_the_death_of_its_leader(ironkv_cluster: C
 
 
 @pytest.mark.system
+def test_the_fail_fast_url_of_a_cluster_refuses_requests_in_an_outage(ironkv_cluster: Cluster) -> None:
+    with redis.Redis.from_url(ironkv_cluster.fail_fast_url, socket_timeout=60, retry=None) as client:
+        assert client.incr("key") == 1
+        ironkv_cluster.kill_all()
+        with pytest.raises(redis.exceptions.ClusterDownError):
+            client.get("key")
+
+
+@pytest.mark.system
 @pytest.mark.parametrize("kind", [Server, Cluster])
 def test_a_failed_start_is_reported_at_once_and_leaves_nothing(
     kind: type[Server | Cluster], tmp_path: Path
