@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import signal
@@ -237,6 +238,34 @@ def test_rolling_restart_keeps_the_clients_of_the_proxy_served(script: Script) -
         assert "stopping" not in refused.stdout
     finally:
         main(["cluster", "stop", "--dir", directory])
+
+
+@pytest.mark.system
+def test_the_proxy_keeps_its_fail_fast_port_until_that_is_removed(script: Script) -> None:
+    port, fail_fast_port = free_ports(2)
+    directory = script.cluster.directory
+
+    def start(*words: object) -> subprocess.CompletedProcess[str]:
+        return script.run("start", *map(str, words))
+
+    try:
+        assert "needs a proxy" in start("--fail-fast-port", fail_fast_port).stderr
+        assert "must differ" in start("--proxy-port", port, "--fail-fast-port", port).stderr
+        taken = start("--proxy-port", port, "--fail-fast-port", script.nodes[0].port)
+        assert "choose another with --fail-fast-port" in taken.stderr
+
+        assert start("--fail-fast-port", fail_fast_port).returncode == 0
+        assert f"port {port}, fail-fast port {fail_fast_port}" in script.run("restart", "proxy").stdout
+        assert json.loads(script.run("status", "--json").stdout)["proxy"]["fail_fast_port"] == fail_fast_port
+        assert "the proxy is already running" in start("--proxy-port", port).stdout
+        with Client("127.0.0.1", fail_fast_port, 60.0) as client:
+            assert client.call("INCR", "visits of the site") == 1
+
+        assert "fail-fast port" not in start("--fail-fast-port", 0).stdout
+        assert accepts_connections(port)
+        assert not accepts_connections(fail_fast_port)
+    finally:
+        main(["cluster", "stop", "--dir", str(directory)])
 
 
 @pytest.mark.system

@@ -20,13 +20,17 @@ ANSWER_S: Final = 3.0
 class LocalProxy(BackgroundProgram):
     """`ironkv proxy` for the cluster in a directory. It uses TLS if `node` does."""
 
-    def __init__(self, port: int, node: Node, directory: Path) -> None:
+    def __init__(self, port: int, node: Node, directory: Path, fail_fast_port: int = 0) -> None:
         super().__init__(PROXY_ID, directory, environment=None, process_group=None)
         self.port = port
+        self.fail_fast_port = fail_fast_port
+        """The port for web processes, or 0 if the proxy has none."""
         self._node = node
 
     def _command_line(self) -> list[str]:
         words = [*proxy_command_line(self.port, self._node), "--dir", str(self.directory)]
+        if self.fail_fast_port:
+            words += ["--fail-fast-port", str(self.fail_fast_port)]
         if self.process() is not None:
             words.append("--replace")
         return words

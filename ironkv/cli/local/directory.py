@@ -93,21 +93,29 @@ class ClusterDirectory:
         """File with the port of the proxy, if one runs together with the nodes."""
         return self.path / "config" / "proxy-port"
 
+    @property
+    def fail_fast_file(self) -> Path:
+        """File with the fail-fast port of the proxy, if the proxy has one."""
+        return self.path / "config" / "fail-fast-port"
+
+    def proxy_ports(self) -> tuple[int, int]:
+        """Return the proxy's port and its fail-fast port, each 0 if there is none. Raises WrongUsage."""
+        return _read_port(self.proxy_file), _read_port(self.fail_fast_file)
+
     def proxy(self, cluster: NodeSet) -> LocalProxy | None:
         """Return the proxy of this directory; None if it has none. Raises WrongUsage."""
-        if not self.proxy_file.exists():
+        port, fail_fast_port = self.proxy_ports()
+        if not port:
             return None
-        text = self.proxy_file.read_text().strip()
-        if not (text.isdecimal() and 1 <= int(text) <= PORT_MAX):
-            raise WrongUsage(f"{self.proxy_file} must contain a port from 1 to {PORT_MAX}")
-        return LocalProxy(int(text), self.first_shard(cluster).nodes[0], self.path)
+        return LocalProxy(port, self.first_shard(cluster).nodes[0], self.path, fail_fast_port)
 
-    def set_proxy_port(self, port: int) -> None:
-        """Give the directory a proxy on this port, or none with 0. Its former proxy must not be running."""
-        if port:
-            self.proxy_file.write_text(f"{port}\n")
-        else:
-            self.proxy_file.unlink(missing_ok=True)
+    def set_proxy_ports(self, port: int, fail_fast_port: int) -> None:
+        """Save the ports of the directory's proxy, with 0 for none. The former proxy must not be running."""
+        for file, number in ((self.proxy_file, port), (self.fail_fast_file, fail_fast_port)):
+            if number:
+                file.write_text(f"{number}\n")
+            else:
+                file.unlink(missing_ok=True)
 
     @property
     def removed(self) -> Path:
@@ -155,7 +163,7 @@ class ClusterDirectory:
         if shards:  # a client without cluster support could not use them otherwise
             proxy_port = _free_port(port, PROXY_ABOVE, reserved, "the proxy")
         self._write(files, is_sharded=bool(shards))
-        self.set_proxy_port(proxy_port)
+        self.set_proxy_ports(proxy_port, 0)
 
     def add_shard(self, name: str) -> None:
         """Write the files of a further shard of the size of the first, on the next free ports."""
@@ -165,8 +173,7 @@ class ClusterDirectory:
         size = 2 * len(next(iter(shards.values())).nodes)
         own = [(node.port, node.settings.cluster_port) for node in cluster.nodes]
         reserved = [node.settings.http_port or 0 for node in cluster.nodes]
-        if (proxy := self.proxy(cluster)) is not None:
-            reserved.append(proxy.port)
+        reserved += self.proxy_ports()
         for port in range(max(map(max, own)) + 1, PORT_MAX + 2 - size, 2):
             ports = range(port, port + size)
             if all(each not in reserved and port_is_free(HOST, each) for each in ports):
@@ -324,6 +331,16 @@ def _inherited(node: Node) -> Sections:
     if node.settings.password and node.user in ("", "default"):
         inherited["server"]["requirepass"] = node.password
     return inherited
+
+
+def _read_port(file: Path) -> int:
+    """Return the port in a file, or 0 if the file does not exist. Raises WrongUsage."""
+    if not file.exists():
+        return 0
+    text = file.read_text().strip()
+    if not (text.isdecimal() and 1 <= int(text) <= PORT_MAX):
+        raise WrongUsage(f"{file} must contain a port from 1 to {PORT_MAX}")
+    return int(text)
 
 
 def _free_port(client_port: int, offset: int, reserved: Sequence[int], purpose: str) -> int:

@@ -191,12 +191,16 @@ def start_proxy(proxy: LocalProxy) -> None:
     if proxy.process() is not None:
         print("· the proxy is already running")
         return
-    if not port_is_free(HOST, proxy.port):
-        raise Refused(
-            f"port {proxy.port}, which the proxy needs, is taken by {port_holder(proxy.port)}: "
-            "choose another with --proxy-port, or 0 for no proxy",
-            exit_status.UNAVAILABLE,
-        )
+    for port, remedy in (
+        (proxy.port, "--proxy-port, or 0 for no proxy"),
+        (proxy.fail_fast_port, "--fail-fast-port, or 0 for none"),
+    ):
+        if port and not port_is_free(HOST, port):
+            raise Refused(
+                f"port {port}, which the proxy needs, is taken by {port_holder(port)}: "
+                f"choose another with {remedy}",
+                exit_status.UNAVAILABLE,
+            )
     print(f"· starting the proxy on {HOST}:{proxy.port}", flush=True)
     proxy.start()
     with contextlib.suppress(NeverHappened):  # the status table that follows shows what is missing

@@ -89,6 +89,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         f"(default: none, but --port + {PROXY_ABOVE} for a new cluster with --shards)",
     )  # fmt: skip
     starting.add_argument(
+        "--fail-fast-port", type=arguments.integer(0, 65535), metavar="PORT",
+        help="give the proxy a second port for web processes, also at later starts: in an outage, requests "
+        "get CLUSTERDOWN there instead of waiting; 0 removes the port (default: none)",
+    )  # fmt: skip
+    starting.add_argument(
         "--forward", action="store_true",
         help="make followers forward writes to the leader, regardless of their settings, until the "
         "cluster is stopped",
@@ -154,10 +159,10 @@ def _start(options: argparse.Namespace) -> int:
     with _changing(directory, options):
         running = [node.id for node in cluster.nodes if node.process() is not None]
         names = [node.id for node in _chosen(cluster, options.ids)]
-        if options.proxy_port is None:
+        if options.proxy_port is None and options.fail_fast_port is None:
             proxy = _chosen_proxy(directory, cluster, options.ids)
         else:
-            _change_proxy_port(directory, cluster, options.proxy_port)
+            _change_proxy_ports(directory, cluster, options.proxy_port, options.fail_fast_port)
             proxy = directory.proxy(cluster)
         if not options.forward:
             if not running:
@@ -171,11 +176,25 @@ def _start(options: argparse.Namespace) -> int:
     return _show(directory, cluster, options, after_start=True)
 
 
-def _change_proxy_port(directory: ClusterDirectory, cluster: NodeSet, port: int) -> None:
+def _change_proxy_ports(
+    directory: ClusterDirectory, cluster: NodeSet, port: int | None, fail_fast_port: int | None
+) -> None:
+    """Save the proxy's ports, and stop a proxy that has other ones. None keeps a port, and 0 removes it."""
+    former_port, former_fail_fast_port = directory.proxy_ports()
+    if port is None:
+        port = former_port
+    if fail_fast_port is None:
+        fail_fast_port = former_fail_fast_port if port else 0
+    if fail_fast_port and not port:
+        raise WrongUsage("--fail-fast-port needs a proxy: add --proxy-port PORT")
+    if fail_fast_port and fail_fast_port == port:
+        raise WrongUsage(f"--fail-fast-port and --proxy-port must differ, but both would be {port}")
+    if (port, fail_fast_port) == (former_port, former_fail_fast_port):
+        return
     former = directory.proxy(cluster)
-    if former is not None and former.port != port and former.process() is not None:
+    if former is not None and former.process() is not None:
         lifecycle.stop([former], GRACE_S)
-    directory.set_proxy_port(port)
+    directory.set_proxy_ports(port, fail_fast_port)
 
 
 def _bring_up(

@@ -88,7 +88,10 @@ class ProxyRow:
 
     def print(self) -> None:
         cells = _process_cells(self.proxy.id, is_running=self.pid is not None, is_listening=self.is_listening)
-        print(" | ".join([*cells, f"port {self.proxy.port}"]))
+        ports = f"port {self.proxy.port}"
+        if self.proxy.fail_fast_port:
+            ports += f", fail-fast port {self.proxy.fail_fast_port}"
+        print(" | ".join([*cells, ports]))
         if not self.is_listening:
             print("✗ the proxy is not up")
         elif not self.is_up:
@@ -246,7 +249,13 @@ def _proxy_status(row: ProxyRow | None) -> int:
 def _proxy_document(row: ProxyRow | None) -> dict[str, object] | None:
     if row is None:
         return None
-    return {"ok": row.is_up, "port": row.proxy.port, "pid": row.pid, "log": str(row.proxy.log_path)}
+    return {
+        "ok": row.is_up,
+        "port": row.proxy.port,
+        "fail_fast_port": row.proxy.fail_fast_port or None,
+        "pid": row.pid,
+        "log": str(row.proxy.log_path),
+    }
 
 
 def _print_way_to_proxy(proxy: LocalProxy, node: Node) -> None:
