@@ -2,6 +2,11 @@
 
 A link splits the incoming bytes into replies, and passes them to its *owner* (`LinkOwner`). A *chunk* is the
 data from one read of the socket.
+
+A link always ends with a TCP reset, even if the proxy is killed. After an ordinary close, the kernel would
+keep retransmitting the requests of a client that has left. A `SET k old` could then arrive long after a
+network failure, and replace a newer value. A reset also avoids TIME_WAIT, with which an application that
+connects for each request would use up the proxy's local ports.
 """
 
 from __future__ import annotations
@@ -238,23 +243,14 @@ class NodeLink(asyncio.Protocol):
             self._is_paused = False
             self._transport.resume_reading()
 
-    def abort(self, *, has_open_requests: bool = False) -> None:
-        """Close the link immediately. The owner gets no further calls.
-
-        Normally the connection is closed with a TCP reset, which avoids TIME_WAIT. Otherwise an application
-        that connects for each request would use up the proxy's local ports. If `has_open_requests` is set,
-        the connection is closed normally, so that the client's requests that are still in the kernel's buffer
-        reach the node.
-        """
+    def abort(self) -> None:
+        """Close the link immediately, and discard what the node has not received. The owner gets no calls."""
         transport = self._transport
         self._transport = None
         self._owner = _NOBODY
         self._asked = None
-        if transport is None:
-            return
-        if not has_open_requests:
-            reset_on_close(transport)
-        transport.abort()
+        if transport is not None:
+            transport.abort()
 
     def set_waiting(self, is_waiting: bool) -> None:
         """Let the kernel probe the node often while the link waits for a reply, and seldom otherwise."""
@@ -288,6 +284,7 @@ class NodeLink(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        reset_on_close(transport)
         if self.is_aborted:  # while it was connecting
             self.abort()
         else:

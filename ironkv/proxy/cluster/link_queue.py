@@ -171,8 +171,8 @@ class QueuedLink(NodeLink):
         """Let the next link connect. The owner calls this when the node has answered (`IDLE_MAX`)."""
         self._queue.remove(self)
 
-    def abort(self, *, has_open_requests: bool = False) -> None:
-        super().abort(has_open_requests=has_open_requests)
+    def abort(self) -> None:
+        super().abort()
         if not self._is_connecting:  # a handshake cannot be stopped, so it keeps the slot until it is over
             self.release_slot()
 

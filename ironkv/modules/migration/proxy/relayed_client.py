@@ -257,7 +257,7 @@ class RelayedClient:
 
     def on_close(self) -> None:
         if self._link is not None:
-            self._link.connection.abort(has_open_requests=bool(self._link.owed))
+            self._link.connection.abort()
         self._proxy.forget(self, 0)
 
     def reconnect(self) -> None:
