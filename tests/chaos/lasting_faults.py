@@ -1,7 +1,8 @@
 """Faults that stay, for the liveness mode (`liveness`).
 
-Each function injects a fault, and never heals it. It then does what makes processes connect anew, such as a
-restart or a failover, as far as a healthy majority remains. It also checks that the cause is named.
+Each function injects a fault, and most never heal it. The function then does what makes processes connect
+anew, such as a restart or a failover, as far as a healthy majority remains. It also checks that the cause is
+named.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from http.client import HTTPConnection
+from itertools import product
 from pathlib import Path
 from random import Random
 from typing import Any, Final
@@ -355,6 +357,45 @@ def isolated_node(site: Site) -> None:
             site.network.cut(node.number, sick.number)
         with ThreadPoolExecutor() as threads:
             list(threads.map(partial(_must_reach_majority, site), clients, clients.values()))
+    site.must_serve()
+
+
+def _abandon_writes(site: Site, entries: list[SiteProxy | SiteNode], cut_s: float) -> list[str]:
+    """Cut proxies or followers off, while six clients of each send `SET key old` and hang up.
+
+    The cut lasts for `cut_s` seconds, and at least until all clients are dropped. Return their keys.
+    """
+    with contextlib.ExitStack() as stack:
+        clients = {
+            f"{entry.id} {cut_s} {number}": stack.enter_context(Client(entry.host, PORT, PATIENCE_S))
+            for entry in entries
+            for number in range(6)
+        }
+        for key, client in clients.items():
+            client.call("SET", key, "first")
+        began = time.monotonic()
+        for entry, node in product(entries, site.nodes):
+            site.network.cut(entry.number, node.number)
+        for key, client in clients.items():
+            client.send(("SET", key, "old"))
+            client.socket.shutdown(socket.SHUT_WR)  # unlike a close, this lets the client see the drop
+        for entry, node in product(entries, site.nodes):
+            site.network.cut(node.number, entry.number)
+        must(all(client.closed_by_server() for client in clients.values()), "a client is not dropped")
+    time.sleep(max(0, began + cut_s - time.monotonic()))
+    site.network.heal()
+    return [*clients]
+
+
+@lasting
+def clients_that_leave_during_a_cut(site: Site) -> None:
+    """Let a proxy and a follower drop writes that their kernels hold. These must not arrive after the cut."""
+    proxy = _second_proxy(site)
+    for cut_s in (0, 15):
+        keys = _abandon_writes(site, [proxy, site.follower()], cut_s)
+        time.sleep(cut_s + 5)  # TCP doubles the pause between two retransmissions
+        arrived = [key for key in keys if site.leader().call("GET", key) != b"first"]
+        must(not arrived, f"dropped writes have arrived: {arrived}")
     site.must_serve()
 
 

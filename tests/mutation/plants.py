@@ -1139,6 +1139,20 @@ PLANTS: Final = (
         ("tests/replication/peers/test_dead_links.py",),
     ),
     Plant(
+        "the kernel keeps sending the data of a link that was reset",
+        "replication/peers/links.py",
+        "reset_on_close(self.transport)",
+        "pass",
+        ("tests/replication/peers/test_links.py",),
+    ),
+    Plant(
+        "a follower leaves a dropped write in the buffers of its link",
+        "features/forwarding/forwarder.py",
+        "self._group.links.discard_undelivered(forwarded.peer)",
+        "pass",
+        ("tests/proxy/test_outages.py",),
+    ),
+    Plant(
         "a leader takes entries that keep getting lost for a slow disk",
         "raft/leader.py",
         "if progress.next < next_before:",

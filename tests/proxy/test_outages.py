@@ -339,6 +339,23 @@ def test_a_write_that_a_lost_leader_had_is_not_sent_again_after_a_hang_up(
     assert outage.read("GET n") is None
 
 
+@pytest.mark.parametrize("delay_ms", [0, 1_000], ids=["in flight", "never sent"])
+def test_a_follower_discards_a_dropped_write_that_its_link_may_hold(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, delay_ms: int
+) -> None:
+    """Clients whose requests were never sent must not keep resetting a link that is merely slow."""
+    outage = Outage(make_cluster, "follower")
+    reset_links: list[str] = []
+    monkeypatch.setattr(outage.survivor.links, "discard_undelivered", reset_links.append)
+    outage.cluster.isolate("node2")
+    outage.cluster.advance(delay_ms)
+    outage.client.send("INCR n")
+    outage.half_close()
+    outage.cluster.advance(1000 * FAILOVER_S + 1_500)
+    assert outage.is_closed
+    assert reset_links == ([] if delay_ms else ["node1"])
+
+
 def test_a_retry_on_a_new_connection_leaves_no_copy_at_the_proxy(make_cluster: Maker) -> None:
     outage = Outage(make_cluster, "proxy", timeout_ms=10_000)
     outage.begin()

@@ -49,7 +49,8 @@ from ironkv.replication.peers.secret import (
 from ironkv.state.tables.feature_level import OLDEST_PEER
 from ironkv.system import clock
 from ironkv.system.failures import DEAD_LINK, REFUSED, FailureLog, reason_of
-from ironkv.system.hangup import in_send_buffer, is_delivering
+from ironkv.system.hangup import in_send_buffer, is_delivering, reset_on_close
+from ironkv.system.keepalive import unacknowledged_s
 from ironkv.system.open_files import (
     CLIENT_PORT_LEAVES,
     PEER_PORT_LEAVES,
@@ -365,7 +366,7 @@ class Links:
                 inbound.count_silence(is_data_due=is_alive and is_confirming)
             link.check(is_data_due=is_alive)
             if link.missed >= MISSED_MAX and (is_confirming or not is_delivering(link.transport)):
-                link.transport.abort()
+                link.reset(f"it has not answered for {link.missed * CHECK_S:g} s")
             if probing is not None:
                 probing.check(is_data_due=True)
                 # A large probe may block its connection, and is not needed while the failure is recent.
@@ -436,6 +437,16 @@ class Links:
             return False
         link.transport.write(frame)
         return True
+
+    def discard_undelivered(self, peer: str) -> None:
+        """Reset the connection that `forward` uses if data is stuck in it, so that the data never arrives.
+
+        A healthy connection is kept, although its last few bytes are often not yet acknowledged. After a
+        reset, both nodes report a disconnect, which also empties the queues of the `Channel`.
+        """
+        link = self._dialled.get(peer) or self._inbound.get(peer)
+        if link is not None and (is_delivering(link.transport) or unacknowledged_s(link.transport)):
+            link.reset("it has not received a forwarded request whose client has left")
 
     def publish(self, published: wire.Published) -> None:
         """Send pub/sub messages of this node's clients to every peer, in order.
@@ -837,6 +848,16 @@ class PeerLink(asyncio.Protocol):
         """Close the connection, ignore its remaining data, and do not report the loss."""
         self._has_hung_up = True
         self.has_carried = False
+        self.reset("")
+
+    def reset(self, why: str) -> None:
+        """Close the connection, and discard all that the peer has not received. `why` is for the log.
+
+        After a plain `abort`, the kernel would keep retransmitting. A forwarded write could then arrive
+        although this node has dropped it.
+        """
+        self.error = why
+        reset_on_close(self.transport)
         self.transport.abort()
 
     def data_received(self, data: bytes) -> None:

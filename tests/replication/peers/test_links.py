@@ -19,6 +19,7 @@ from ironkv.replication.peers import links as module
 from ironkv.replication.peers import wire
 from ironkv.replication.peers.events import LinkEvents
 from ironkv.replication.peers.links import Links
+from ironkv.system.hangup import in_send_buffer
 from ironkv.testing import free_ports
 from tests.system.name_server import NameServer
 
@@ -109,6 +110,32 @@ def test_messages_go_both_ways() -> None:
             assert b.mail == [("a", Vote("a", "b", 1, 0, 0, False))]
             assert {(peer, message.term) for peer, message in a.mail} == {("b", 2), ("c", 3)}
             assert a.links.online("b")
+
+    run(test)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("is_stuck", [False, True])
+def test_undelivered_data_is_discarded_only_if_it_is_stuck(is_stuck: bool) -> None:
+    async def test() -> None:
+        async with ends("a", "b") as (a, b):
+            await until(lambda: a.ups, "a is connected")
+            a.say("b")
+            await until(lambda: b.mail, "the link carries messages")
+            sending = a.links._dialled["b"].transport
+            receiving = b.links._sending_link("a")
+            assert receiving is not None
+            receiving.transport.pause_reading()
+            entry = Entry(1, 1, EntryKind.BATCH, bytes(9_000))
+            while is_stuck and in_send_buffer(sending) < 100_000:
+                a.links.send([Append("a", "b", 1, 0, 0, 0, 1, (entry,))], 0.0)
+                await asyncio.sleep(0.001)
+            a.say("b", term=2)
+            a.links.discard_undelivered("b")
+            await asyncio.sleep(0.01)
+            receiving.transport.resume_reading()
+            await until(lambda: b.downs or b.mail[-1][1].term == 2, "b has read all that it gets")
+            assert (b.mail[-1][1].term, a.downs) == ((1, ["b"]) if is_stuck else (2, []))
 
     run(test)
 

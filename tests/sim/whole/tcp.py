@@ -22,6 +22,7 @@ from unittest import mock
 from ironkv.raft.messages import Message
 from ironkv.replication.peers import links, probes
 from ironkv.system.hangup import is_delivering
+from ironkv.system.keepalive import unacknowledged_s
 from tests.node.virtual import Socket
 
 if TYPE_CHECKING:
@@ -114,6 +115,7 @@ class End(Socket):
 
 
 is_delivering.register(End, lambda end: end.unacknowledged > 0)
+unacknowledged_s.register(End, lambda end: 0.0)  # `is_delivering` already counts every byte
 
 
 class Tcp:
