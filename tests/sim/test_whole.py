@@ -15,7 +15,7 @@ from ironkv.errors import UNKNOWN
 from ironkv.features.tracking.tracked_client import TrackedClient
 from tests.programs import REDIS
 from tests.sim.checks import Violation
-from tests.sim.whole import knobs, liveness, scenes, seeds, troubles
+from tests.sim.whole import knobs, liveness, retrying_clients, scenes, seeds, troubles
 from tests.sim.whole.bystanders import AS_GUEST, WITH_KEYS, WITHOUT_KEYS, requests_of
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.clients import Client
@@ -62,6 +62,7 @@ def test_each_drawn_constant_exists() -> None:
         *knobs.OF_CLOCKS,
         *knobs.OF_DEAD_LINKS,
         *knobs.OF_WAITS,
+        *knobs.OF_OUTAGES,
         *knobs.OF_SICK_LEADERS,
         *knobs.OF_MEMORY_LIMITS,
     ):
@@ -113,6 +114,19 @@ def test_the_liveness_phase_without_a_storm(seed: int) -> None:
             cluster._calm()
             cluster.world.run_until(2500)
             liveness.run(cluster)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(200, 206))
+def test_retries_leave_no_copies_while_the_disks_hang(seed: int) -> None:
+    with place() as path:
+        cluster = Cluster(seed, path)
+        with cluster._applied():
+            cluster._calm()
+            if cluster.proxies is not None:
+                cluster.proxies.proxy.start()
+            cluster.world.run_until(2500)
+            retrying_clients.hanging_disks(cluster, cluster.leaders()[0], cluster.chance)
 
 
 def test_a_paused_node_accepts_a_connection_before_it_reads_from_it(calm: Cluster) -> None:

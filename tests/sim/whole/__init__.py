@@ -16,6 +16,7 @@ simulated:
     cluster     the network between the computers, and the run: a storm, then a calm
     liveness    the last phase of a run: faults that stay, while a healthy majority must serve its clients
     slowness    the faults of that phase in which all disks or all links are slow
+    retrying_clients  the fault of that phase in which the disks hang, while clients time out and retry
     tcp         the connections of that phase, on which the real links of the nodes run
     troubles    the faults in one run, and their rates
     clocks      steps of the wall clocks, and the check that keys live as long as their TTL says

@@ -243,6 +243,8 @@ class Cluster:
             self.knobs.draw_for_clocks()
         if seed not in seeds.WITH_PATIENT_LEADERS:
             self.knobs.draw_for_waits()
+        if seed not in seeds.WITHOUT_HELD_WRITES:
+            self.knobs.draw_for_outages()
         if seed not in seeds.WITHOUT_FROZEN_VALUES:
             self.knobs.draw_for_freezing()
         if self.evicting:

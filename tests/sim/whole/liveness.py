@@ -11,7 +11,7 @@ Each node of the majority has a client, which writes a value that needs a large 
   commit, and then does not serve the nodes that it cannot reach.
 - Every request must get a reply within `REPLY_MS`, even if that is an error.
 
-Some seeds get a fault of `slowness` instead, which affects all nodes.
+Some seeds get a fault of `slowness` or of `retrying_clients` instead, which affects all nodes.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.raft.voters import majority
 from tests.sim.checks import must
-from tests.sim.whole import seeds, slowness
+from tests.sim.whole import retrying_clients, seeds, slowness
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.tcp import PACKET_MAX, Tcp
 
@@ -40,6 +40,8 @@ IN_A_ROW: Final = 10
 FAULTS: Final = (Tcp.lose_all, Tcp.lose_large_packets, Tcp.refuse_connections, Tcp.kill_connections_silently)
 SLOW_SHARE: Final = 0.3
 """Share of the seeds that get a fault of `slowness`."""
+HANGING_SHARE: Final = 0.2
+"""Share of the other seeds whose disks hang under `retrying_clients`."""
 
 
 class Customer(Caller):
@@ -108,6 +110,11 @@ def run(cluster: Cluster) -> None:
     slow = cluster.knobs.chance("slowness")
     if cluster.seed not in seeds.WITHOUT_SLOWNESS and slow.random() < SLOW_SHARE:
         slow.choice((slowness.slow_disks, slowness.slow_links))(cluster, leader, slow)
+        cluster.checks.logs_match()
+        return
+    hanging = cluster.knobs.chance("hanging disks")
+    if cluster.seed not in seeds.WITHOUT_HELD_WRITES and hanging.random() < HANGING_SHARE:
+        retrying_clients.hanging_disks(cluster, leader, hanging)
         cluster.checks.logs_match()
         return
     # Faults of the leader reveal more.

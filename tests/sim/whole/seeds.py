@@ -73,3 +73,5 @@ WITHOUT_SLOWNESS: Final = frozenset(FAILED[: FAILED.index(604574647562) + 1])
 """Seeds that failed before the liveness phase had the faults of `slowness`."""
 WITHOUT_SECRET_REPLIES: Final = frozenset(FAILED[: FAILED.index(100021) + 1])
 """Seeds that failed before clients sent the requests of `secret_replies`."""
+WITHOUT_HELD_WRITES: Final = frozenset(FAILED[: FAILED.index(100109) + 1])
+"""Seeds that failed before runs drew `knobs.OF_OUTAGES`, and had `retrying_clients` and a fail-fast port."""

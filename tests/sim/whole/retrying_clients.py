@@ -1,0 +1,110 @@
+"""A lasting fault of the liveness phase: the disks hang, while clients time out and retry on new connections.
+
+Each client pushes to a list of its own, again and again, and gives each attempt `TIMEOUT_MS`. Only the last
+attempt and those from before the leader held new writes may take effect, however long the disks hang. On the
+proxy's fail-fast port, the attempts must be refused once the outage has begun.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+from typing import TYPE_CHECKING, Final
+
+from ironkv.request_rules import outage
+from tests.proxy.sockets import End
+from tests.proxy.virtual import FAIL_FAST_PORT, PORT
+from tests.sim.checks import must
+from tests.sim.whole.callers import Caller, Request, encode
+from tests.sim.whole.tcp import Tcp
+
+if TYPE_CHECKING:
+    from tests.sim.whole.cluster import Cluster
+    from tests.sim.whole.computer import Computer
+    from tests.sim.whole.proxies import Proxies
+
+TIMEOUT_MS: Final = 2_000.0
+COPIES_MAX: Final = 2
+"""The first attempt, which is logged before any write is held, and the last one, whose client still waits."""
+
+
+class _NodeClient(Caller):
+    """A client that is connected to a node."""
+
+    timeout_ms = TIMEOUT_MS
+
+    def __init__(self, cluster: Cluster, home: Computer) -> None:
+        super().__init__(cluster, f"the retrying client of {home.name}")
+        self.key = self.name.encode()
+        self._home = home
+
+    def attempt(self) -> None:
+        self.connect(self._home)
+        self.send([Request([[b"RPUSH", self.key, b"job"]], None)])
+
+    def gave_up(self, computer: Computer, asked_at: float) -> None:
+        self.cluster.world.after(0, self.attempt)
+
+
+class _ProxyClient(asyncio.Protocol):
+    """A client that is connected to one of the proxy's ports."""
+
+    def __init__(self, proxies: Proxies, port: int) -> None:
+        self.name = f"the retrying client of port {port}"
+        self.key = self.name.encode()
+        self.reply = b""
+        self._proxies = proxies
+        self._port = port
+
+    def attempt(self) -> None:
+        self._proxies.accept(self, self._port)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, End)
+        transport.write(encode([b"RPUSH", self.key, b"job"]))
+        self._proxies.world.after(TIMEOUT_MS, lambda: self._time_out(transport))
+
+    def data_received(self, data: bytes) -> None:
+        self.reply += data
+
+    def _time_out(self, end: End) -> None:
+        end.close()
+        if not self.reply:
+            self.attempt()
+
+
+def hanging_disks(cluster: Cluster, leader: Computer, chance: Random) -> None:
+    """Let all disks hang, or those of the followers, and count the copies of each client's write."""
+    world = cluster.world
+    assert leader.core is not None
+    follower = cluster.computers[chance.choice(sorted(leader.core.other_voters))]
+    homes = [leader, follower] if cluster.mode == "forward" else [leader]
+    clients: list[_NodeClient | _ProxyClient] = [_NodeClient(cluster, home) for home in homes]
+    site = None
+    if cluster.proxies is not None:
+        site = _ProxyClient(cluster.proxies, FAIL_FAST_PORT)
+        clients += [_ProxyClient(cluster.proxies, PORT), site]
+    hang_ms = chance.uniform(9_000, 20_000)
+    spared = chance.choice((None, leader))
+    with Tcp(cluster, chance).applied():
+        world.run_until(world.now + 200)
+        cluster.tell(f"the disks of {'the followers' if spared else 'all nodes'} hang for {hang_ms:.0f} ms")
+        ends_at = world.now + hang_ms
+        for computer in cluster.computers.values():
+            if computer is not spared:
+                computer.disk_slow_until = ends_at
+        cluster.order(leader, [[b"DEL", b"last"], [b"INCR", b"first in the log"]])
+        for client in clients:
+            world.after(chance.uniform(0, 2_000 * outage.HOLD_S), client.attempt)
+        world.run_until(ends_at - 1_000)
+        must(site is None or site.reply.startswith(b"-"), "the fail-fast port lets a write wait in an outage")
+        world.run_until(ends_at + 2 * TIMEOUT_MS)
+        reader = Caller(cluster, "the counter of copies")
+        reader.connect(cluster.leaders()[0])
+        for client in clients:
+            length = Request([[b"LLEN", client.key]], None)
+            reader.send([length])
+            world.run_until(world.now + 500)
+            must(length.whole, "the cluster serves no read after the disks have hung")
+            [copies] = length.replies
+            must(copies <= COPIES_MAX, f"the write of {client.name} has run {copies} times")
