@@ -19,7 +19,6 @@ from ironkv.replication.peers import links as module
 from ironkv.replication.peers import wire
 from ironkv.replication.peers.events import LinkEvents
 from ironkv.replication.peers.links import Links
-from ironkv.system.hangup import in_send_buffer
 from ironkv.testing import free_ports
 from tests.system.name_server import NameServer
 
@@ -126,16 +125,20 @@ def test_undelivered_data_is_discarded_only_if_it_is_stuck(is_stuck: bool) -> No
             receiving = b.links._sending_link("a")
             assert receiving is not None
             receiving.transport.pause_reading()
-            entry = Entry(1, 1, EntryKind.BATCH, bytes(9_000))
-            while is_stuck and in_send_buffer(sending) < 100_000:
-                a.links.send([Append("a", "b", 1, 0, 0, 0, 1, (entry,))], 0.0)
-                await asyncio.sleep(0.001)
-            a.say("b", term=2)
+            append = Append("a", "b", 1, 0, 0, 0, 1, (Entry(1, 1, EntryKind.BATCH, bytes(1_000)),))
+            a.say("b")
+            sent = 2
+            while is_stuck and not sending.get_write_buffer_size():  # fill the buffers of both kernels
+                a.links.send([append], 0.0)
+                sent += 1
             a.links.discard_undelivered("b")
-            await asyncio.sleep(0.01)
+            await asyncio.sleep(0)  # the event loop closes the socket
             receiving.transport.resume_reading()
-            await until(lambda: b.downs or b.mail[-1][1].term == 2, "b has read all that it gets")
-            assert (b.mail[-1][1].term, a.downs) == ((1, ["b"]) if is_stuck else (2, []))
+            await until(lambda: b.downs or len(b.mail) == sent, "b has read all that it gets")
+            if is_stuck:
+                assert len(b.mail) < sent - 1, "without a reset, only the last message would be missing"
+            else:
+                assert (len(b.mail), a.downs) == (sent, [])
 
     run(test)
 
