@@ -1,4 +1,4 @@
-# Prometheus for a cluster with TLS and a token, as docs/guides/production.md sets it up.
+# Prometheus for a cluster with TLS and a token, as `ironkv init` sets it up (docs/guides/production.md).
 # File names are relative to this file. For the cluster of start_cluster.sh, use local-cluster.yml.
 global:
   scrape_interval: 10s

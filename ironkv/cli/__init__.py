@@ -12,6 +12,7 @@
     config      shows and converts settings
     completion  completion scripts for shells
     local/      `ironkv cluster`: nodes on this machine
+    production/ `ironkv init` and `ironkv install`: nodes on machines with systemd
     online/     subcommands that talk to a running node
     offline/    subcommands that read or write data directories
 

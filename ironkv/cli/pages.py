@@ -21,6 +21,11 @@ def installed_folder(package: Path = PACKAGE) -> Path | None:
     return next((folder for folder in candidates if folder.is_dir()), None)
 
 
+def shared_file(name: str) -> Path:
+    """Return the path of a file such as `deploy/systemd/ironkv@.service`, as installed or in a checkout."""
+    return (installed_folder() or PACKAGE.parent) / name
+
+
 def with_full_paths(message: str, package: Path = PACKAGE) -> str:
     """Return a message in which each page has its full path, if IronKV was installed from a wheel."""
     folder = installed_folder(package)

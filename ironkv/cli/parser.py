@@ -35,6 +35,18 @@ _OF_THE_CORE: Final = (
     ),
     Subcommand(
         Heading.RUN,
+        "init",
+        "ironkv.cli.production.init",
+        "Create the certificates, secrets and settings of a cluster",
+    ),
+    Subcommand(
+        Heading.RUN,
+        "install",
+        "ironkv.cli.production.install",
+        "Set up this machine with its bundle from `ironkv init`",
+    ),
+    Subcommand(
+        Heading.RUN,
         "config",
         "ironkv.cli.config",
         "Show the settings of a node, or convert a redis.conf",
@@ -99,9 +111,9 @@ EPILOG: Final = """\
 Commands that talk to a node accept its address as HOST:PORT or redis://..., or with -h, -p and -u as \
 redis-cli does. Without an address, they use the list of nodes in IRONKV_ENDPOINTS. IRONKV_USER, \
 IRONKV_PASSWORD, IRONKV_CACERT, IRONKV_CERT, IRONKV_KEY and IRONKV_SNI stand in for the options of those \
-names. For a local cluster that `ironkv cluster start` has created, you can give its \
-directory with --dir instead. --json prints the result as JSON, and - in place of a file name means \
-standard input or output. `ironkv COMMAND --help` describes a command.
+names. You can instead give the folder of `ironkv init` or `ironkv cluster start` with --dir. On a machine \
+that `ironkv install` has set up, root needs none of these. --json prints the result as JSON, and - in \
+place of a file name means standard input or output. `ironkv COMMAND --help` describes a command.
 
 exit status:
 """ + "\n".join(f"  {status:<5}{meaning}" for status, meaning in exit_status.MEANINGS.items())

@@ -30,6 +30,7 @@ TLS_OPTIONS: Final = {
     "tls.auth_clients": "--tls-auth-clients",
 }
 """Option of the proxy for each setting of a node that an error of TLS can name."""
+DIR_HELP: Final = "directory of a cluster from `ironkv cluster start`, in place of the addresses"
 MEMORY_MIN: Final = 32 << 20
 FILES_PER_CLIENT: Final = 100
 """File descriptors per client that the proxy requests from the system: enough for a subscriber at 33 shards.
@@ -74,7 +75,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="HOST:PORT",
         help=f"addresses of the nodes, with their client ports (default: {connection_options.ENDPOINTS})",
     )
-    parser.add_argument("--dir", type=arguments.path, metavar="DIR", help=connection_options.DIR_HELP)
+    parser.add_argument("--dir", type=arguments.path, metavar="DIR", help=DIR_HELP)
     parser.add_argument(
         "--failover-timeout",
         type=arguments.seconds,

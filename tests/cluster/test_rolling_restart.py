@@ -19,12 +19,13 @@ from tests.write_load import WriteLoad
 ROOT = Path(__file__).resolve().parents[2]
 SSH = """\
 #!{python}
-# Stands in for `ssh NODE systemctl VERB ironkv@NODE`. Other commands are only recorded.
+# Stands in for `ssh root@NODE systemctl VERB ironkv@NODE`. Other commands are only recorded.
 import sys
 from pathlib import Path
 from ironkv.testing import surroundings, wait_for
 from ironkv.admin.local.nodes import Node, NodeFileSettings
-name, *command = sys.argv[1:]
+target, *command = sys.argv[1:]
+name = target.removeprefix("root@")
 directory = Path({directory!r})
 with (directory / "commands").open("a") as record:
     print(name, command[1], file=record)

@@ -20,19 +20,22 @@ import redis
 from ironkv.testing import wait_for
 from tests.deploy.test_release import committed_copy
 from tests.guides.machines import Machines
-from tests.guides.sections import Section, blocks_of, shell
-from tests.programs import ANY_REDIS, PROMETHEUS, SETPRIV
+from tests.guides.sections import Section, command_of, shell
+from tests.programs import ANY_REDIS, CHROMIUM, GARAGE, PROMETHEUS, SETPRIV
 
 ROOT = Path(__file__).resolve().parents[2]
 NODES = ("node1", "node2", "node3")
-MACHINES = (*NODES, "vault", "redis")
-"""All machines. In this order, the old Redis gets 10.0.0.5, as in the migration guide."""
-ADMIN = "node1"
-"""Machine on which the operator runs the commands."""
+SPARE = "node4"
+ADMIN = "desk"
+"""The operator's computer, which also has the bucket and fetches the daily backup."""
+MACHINES = (*NODES, SPARE, ADMIN)
+FOLDER = "ironkv-production"
 MONITORS = ("node1", "node2")
 """Machines that run Prometheus."""
 APP = "node3"
 """Machine that runs the application."""
+REDIS_ADDRESS = "10.0.0.1:6379"
+"""The old Redis, which runs on node1."""
 REDIS_PASSWORD = "the-password-of-the-old-redis"
 
 SPEED = {"commits", "cpu", "disk speed", "event loop"}
@@ -53,15 +56,6 @@ EOF
 """Script that installs a program as a service, as its Debian package would."""
 
 
-def _installation_commands() -> tuple[str, str]:
-    """Return the guide's commands that create `/opt/ironkv`, and the commands that follow them."""
-    (commands,) = blocks_of("production.md", "Install IronKV")
-    create_environment, run_pip, others = commands.split("\n", 2)
-    assert "venv /opt/ironkv" in create_environment
-    assert "pip install" in run_pip
-    return f"{create_environment}\n{run_pip}\n", others
-
-
 def link_to_checkout(machines: Machines, prefix: Path) -> None:
     """Create in `prefix` what pip would install in `/opt/ironkv`, with a link to this checkout's programs."""
     as_service = f"{SETPRIV.require()} --reuid nobody --regid nogroup --clear-groups test -r"
@@ -72,7 +66,8 @@ def link_to_checkout(machines: Machines, prefix: Path) -> None:
         (prefix / target).mkdir(parents=True)
         for file in (file for pattern in patterns for file in ROOT.glob(pattern)):
             shutil.copy(file, prefix / target)
-    (prefix / "bin").symlink_to(Path(sys.executable).parent)
+    for name in ("bin", "lib", "pyvenv.cfg"):
+        (prefix / name).symlink_to(Path(sys.prefix, name))
 
 
 def install_wheel(machines: Machines, prefix: Path) -> None:
@@ -84,11 +79,11 @@ def install_wheel(machines: Machines, prefix: Path) -> None:
     checkout = machines.shared / "checkout"
     committed_copy(checkout)
     Section("install.md", "Get a wheel", checkout).run("tools/release")
-    download = "venv/bin/pip wheel --wheel-dir packages -c constraints.txt ./*.whl"
+    download = 'venv/bin/pip wheel --wheel-dir packages -c constraints.txt "$(echo ./*.whl)[archive]"'
     shell(f"/usr/bin/python3 -m venv venv && {download}", checkout / "dist")
-    run_pip, _ = _installation_commands()
+    *_, run_pip = shlex.split(command_of("production.md", "Install IronKV", "ssh"))
     offline = "export PIP_NO_INDEX=1 PIP_FIND_LINKS=packages"
-    machines.run(ADMIN, f"cd {checkout}/dist\n{offline}\n{run_pip}mv /opt/ironkv {prefix}")
+    machines.run(ADMIN, f"cd {checkout}/dist\n{offline}\n{run_pip}\nmv /opt/ironkv {prefix}")
 
 
 class Application:
@@ -135,36 +130,41 @@ class Installation:
     def __init__(self, machines: Machines, prefix: Path) -> None:
         self.machines = machines
         self._prefix = prefix
-        for name in NODES:
+        self.proxy_port = 6379
+        for name in (*NODES, ADMIN):
             self.install_on(name)
-        tools = ANY_REDIS.require()
-        server = f"{tools.program('server')} /var/lib/redis/redis.conf"
-        machines.run("redis", SERVICE.format(name="redis", command=server))
-        machines.run("redis", "install -d -o redis /var/lib/redis")
+        machines.run(ADMIN, "ln -s /opt/ironkv/bin/ironkv /usr/local/bin/")  # in place of pipx
+        GARAGE.require()
+        CHROMIUM.require()
+        bucket = self._desk_program(f"bucket 10.0.0.{MACHINES.index(ADMIN) + 1} bucket.env")
+        machines.run(
+            ADMIN, f"{bucket} >bucket.log 2>&1 &\nuntil test -s bucket.env; do kill -0 $!; sleep 1; done"
+        )
+        self.application = Application(machines)
+
+    def start_redis(self) -> None:
+        server = f"{ANY_REDIS.require().program('server')} /var/lib/redis/redis.conf"
+        self.machines.run("node1", SERVICE.format(name="redis", command=server))
+        self.machines.run("node1", "install -d -o redis /var/lib/redis")
         settings = (
             f"echo requirepass {REDIS_PASSWORD} | install -o redis /dev/stdin /var/lib/redis/redis.conf"
         )
-        machines.run("redis", f"{settings}\nsystemctl start redis")
-        self.application = Application(machines)
+        self.machines.run("node1", f"{settings}\nsystemctl start redis")
 
     def install_on(self, name: str) -> None:
-        """Install IronKV as the guide says, and the packages that the guide names."""
-        _, commands = _installation_commands()
-        self.machines.run(name, f"cp -aT {self._prefix} /opt/ironkv\nchmod 755 /opt/ironkv\n{commands}")
+        """Install the package of IronKV, and the other packages that the guide names."""
+        self.machines.run(name, f"cp -aT {self._prefix} /opt/ironkv\nchmod 755 /opt/ironkv")
         self.machines.run(name, f"ln -sf {ANY_REDIS.require().program('cli')} /usr/local/bin/redis-cli")
         if name in MONITORS:
             prometheus = f"{PROMETHEUS.require()} --config.file=/etc/prometheus/prometheus.yml"
             prometheus += " --storage.tsdb.path=/var/lib/prometheus"
             self.machines.run(name, SERVICE.format(name="prometheus", command=prometheus))
             self.machines.run(name, "install -d /etc/prometheus")
-            self.machines.run(
-                name, "sed -i s/10s/3s/ /opt/ironkv/share/ironkv/deploy/prometheus/prometheus.yml"
-            )
 
     def attempt(self, commands: str, on: str = ADMIN) -> tuple[int, str]:
         """Run commands in a new shell with the tools' environment. Return the exit status and the output."""
-        folder = "/srv/ironkv" if on == ADMIN else ""
-        return self.machines.attempt(on, f"cd {folder}\n. /etc/ironkv/tools.env\n{commands}")
+        folder = FOLDER if on == ADMIN else "/etc/ironkv"
+        return self.machines.attempt(on, f". {folder}/tools.env\n{commands}")
 
     def run(self, commands: str, on: str = ADMIN) -> str:
         """Run commands that must succeed, as `attempt` does. Return their output."""
@@ -172,9 +172,16 @@ class Installation:
         assert status == 0, f"{on}$ {commands}\n{output}"
         return output
 
-    def url_of(self, user: str, file: str) -> str:
-        """Return the URL with which the application logs in through the proxy."""
-        return f"redis://{user}:{self.run(f'cat {file}').strip()}@127.0.0.1:6379"
+    def url_of(self, file: str) -> str:
+        """Return the URL with which the application logs in, with the password in a file of the folder."""
+        return f"redis://app:{self.run(f'cat {FOLDER}/{file}').strip()}@127.0.0.1:{self.proxy_port}"
+
+    def _desk_program(self, arguments: str) -> str:
+        return f"PYTHONPATH={ROOT} {sys.executable} -m tests.guides.desk {arguments}"
+
+    def check_console(self) -> None:
+        """Check that the console in Chromium shows three healthy nodes."""
+        self.run(self._desk_program(f"console https://node1:8379/ {FOLDER}/http.secret"))
 
     def stored_orders(self) -> list[int]:
         return [int(word) for word in self.run("redis-cli -e LRANGE orders 0 -1").split()]

@@ -31,10 +31,18 @@ PATH = "/usr/local/bin:/usr/bin:/usr/sbin"
 
 SSH = """\
 #!/bin/sh
-machine=$1
+machine=${{1#root@}}
 shift
 exec nsenter --target "$(cat {folder}/$machine.pid)" --all \\
     env -i PATH={path} HOME=/root LANG=C.UTF-8 OPENSSL_CONF=/dev/null bash -c "cd && $*"
+"""
+
+SCP = """\
+#!/bin/bash -e
+target=${!#}
+for file in "${@:1:$#-1}"; do
+    ssh "${target%%:*}" install -m "$(stat -c %a "$file")" /dev/stdin "${target#*:}${file##*/}" <"$file"
+done
 """
 
 NETWORK = """\
@@ -58,7 +66,7 @@ for path in /var/lib /var/backups /var/log /run; do
     mount --bind disk$path $path
 done
 cp {folder}/hosts /etc/hosts
-cp {folder}/ssh {folder}/systemctl /usr/local/bin/
+cp {folder}/ssh {folder}/scp {folder}/systemctl /usr/local/bin/
 sleep infinity >/dev/null 2>&1 &
 echo $! >{folder}/{name}.pid
 """
@@ -122,6 +130,7 @@ class Machines:
         systemctl = shlex.join([sys.executable, "-I", str(Path(__file__).with_name("systemctl.py"))])
         programs = {
             "ssh": SSH.format(folder=self._folder, path=PATH),
+            "scp": SCP,
             "systemctl": f'#!/bin/sh\nexec {systemctl} "$@"\n',
         }
         for program, text in programs.items():

@@ -1,23 +1,25 @@
-"""The settings file of docs/guides/production.md."""
+"""The settings that `ironkv init` gives a node, for tests that run all nodes on one machine."""
 
 from __future__ import annotations
 
-import re
+import tomllib
 from collections.abc import Mapping
 
-from tests.guides.sections import blocks_of
+import tomlkit
+
+from ironkv.cli.production.node_file import FIRST_SETTINGS, node_settings
 
 SECRETS = ("cluster", "http", "admin", "app", "backup", "monitor")
-"""Names of the page's secrets: that of the cluster, the HTTP token, and the passwords of the four users."""
+"""Names of the secrets: that of the cluster, the HTTP token, and the passwords of the four users."""
 
 
 def settings_file(secrets: Mapping[str, str]) -> str:
-    """Return the page's settings file as TOML text. `secrets` has a value for each name in `SECRETS`.
+    """Return the settings as TOML, without a node's id. `secrets` has a value for each name in `SECRETS`.
 
-    The default user gets the password of `admin`, where the page has a random one. Hosts, ports and the paths
-    of the certificates are those of the page, so a caller that runs all nodes on one machine replaces them.
+    The default user gets the password of `admin` instead of a random one. A caller replaces the hosts, the
+    other ports and the paths of the certificates.
     """
-    (commands,) = blocks_of("production.md", "Write the settings")
-    text = commands.removeprefix("cat > ironkv.toml <<EOF\n").removesuffix("EOF\n")
-    text = text.replace("$(openssl rand -hex 32)", secrets["admin"])
-    return re.sub(r"\$\(cat (\w+)\.secret\)", lambda found: secrets[found[1]], text)
+    own = tomllib.loads(FIRST_SETTINGS)
+    tree = node_settings(own, "node1", ["node1"], {**secrets, "default": secrets["admin"]})
+    del tree["node"], tree["server"]["port"], tree["cluster"]["port"]
+    return tomlkit.dumps(tree)

@@ -34,7 +34,7 @@ def environment_of(unit: dict[str, list[str]]) -> dict[str, str]:
     for value in unit["EnvironmentFile"]:
         file = Path(value.removeprefix("-"))
         if file.exists() or not value.startswith("-"):
-            assignments += file.read_text().splitlines()
+            assignments += [" ".join(shlex.split(line)) for line in file.read_text().splitlines()]
     return {"PATH": os.environ["PATH"], **dict(each.split("=", 1) for each in assignments)}
 
 
@@ -60,13 +60,13 @@ def start(name: str) -> None:
             stdout=log,
             stderr=log,
         )
-        Path(f"/run/{name}.pid").write_text(str(service.pid))
         exit_event = os.pidfd_open(service.pid)
         while unit["Type"] == ["notify"]:
             if exit_event in select.select([manager, exit_event], [], [])[0]:
                 sys.exit(f"{name} has failed:\n{Path(log.name).read_text()}")
             if b"READY=1" in manager.recv(4096):
                 break
+        Path(f"/run/{name}.pid").write_text(str(service.pid))
 
 
 def stop(name: str) -> None:
@@ -78,6 +78,11 @@ def stop(name: str) -> None:
         pid_file.unlink()
 
 
+def main_pid(name: str) -> str:
+    pid_file = Path(f"/run/{name}.pid")
+    return pid_file.read_text() if pid_file.exists() else "0"
+
+
 if __name__ == "__main__":
     match sys.argv[1:]:
         case ["enable", "--now", name] | ["start", name]:
@@ -87,5 +92,9 @@ if __name__ == "__main__":
             start(name)
         case ["stop", name]:
             stop(name)
+        case ["show", "--property=MainPID", "--value", name]:
+            print(main_pid(name))
+        case ["daemon-reload"] | ["enable", *_] | ["reset-failed", _]:
+            pass
         case other:
             sys.exit(f"this stand-in for systemctl does not know {other}")

@@ -5,8 +5,8 @@ guide says to stop the clients. After each step, the application has seen no err
 its orders once, the doctor has no warning, and Prometheus has no alert.
 
 The test runs in two forms. The ordinary form links to this checkout instead of running pip, and its
-`systemctl` is a stand-in. The nightly form builds and installs a wheel, and boots node2 and node3
-with a real systemd. In both, `ssh` is a stand-in, `maxmemory` suits a small machine, Prometheus
+`systemctl` is a stand-in. The nightly form builds and installs a wheel, and boots the nodes' machines
+with a real systemd. In both, `ssh` and `scp` are stand-ins, `maxmemory` suits a small machine, Prometheus
 scrapes more often, and the test answers questions with `--yes`.
 
 `GUIDE_STEPS=undo_a_flush,restart_all_nodes` runs only these steps of the week.
@@ -15,7 +15,6 @@ scrapes more often, and the test answers questions with `--yes`.
 from __future__ import annotations
 
 import os
-import shlex
 import sys
 import tempfile
 import time
@@ -28,67 +27,89 @@ from ironkv.config import sources
 from tests.guides.installation import (
     ADMIN,
     APP,
+    FOLDER,
     MACHINES,
     NODES,
+    REDIS_ADDRESS,
     REDIS_PASSWORD,
+    SPARE,
     Installation,
     install_wheel,
     link_to_checkout,
 )
 from tests.guides.machines import machines
-from tests.guides.production import SECRETS, settings_file
 from tests.guides.sections import blocks_of, command_of, filled
 from tests.programs import OPENSSL
 
 MIGRATION = "migration.md", "From a running Redis to IronKV"
 UNDO = "undo.md", "Undo from a node's directory"
 BACKUP_JOB = "/etc/cron.daily/ironkv-backup"
+REDIS_CLI = "/usr/local/bin/redis-cli"
+"""The real program, which the tools' environment hides."""
+OLD_SETTINGS = "still runs with its old settings"
 CUSTOMERS = 2_000
 """Number of keys that the old Redis has in addition to the orders."""
-
-
-def test_settings_file_is_valid(tmp_path: Path) -> None:
-    file = tmp_path / "ironkv.toml"
-    file.write_text(settings_file({name: f"the-long-secret-of-{name}" for name in SECRETS}))
-    settings = sources.load([str(file), "--node-id", "node2"], {})
-    assert settings.server.requirepass == "the-long-secret-of-admin"
-    assert "app on >the-long-secret-of-app " in settings.server.users
 
 
 # -- the production guide
 
 
-def set_up(site: Installation) -> None:
-    def blocks(heading: str) -> list[str]:
-        return blocks_of("production.md", heading)
+def install_new_bundles(site: Installation) -> str:
+    return site.run(*blocks_of("production.md", "Change a setting or renew the certificates"))
 
-    (settings,) = blocks("Write the settings")
-    environment, _ = blocks("Set up the tools")
-    first_commands = [*blocks("Create certificates and passwords"), filled(settings, {"6gb": "256mb"})]
-    site.machines.run(ADMIN, "".join([*first_commands, environment]))
-    site.run(*blocks("Start the nodes"))
+
+def set_up_prometheus(site: Installation, monitors: str = "node1 node2") -> None:
+    (commands,) = blocks_of("production.md", "Set up Prometheus")
+    site.run(f"sed -i s/10s/3s/ {FOLDER}/prometheus/prometheus.yml")
+    site.run(filled(commands, {"node1 node2": monitors}))
+
+
+def set_up(site: Installation, *, has_redis: bool) -> None:
+    section = "production.md", "Start the cluster"
+    init, install, doctor = filled(*blocks_of(*section), {"6gb": "256mb"}).splitlines()
+    printed = site.machines.run(ADMIN, f". ./bucket.env\n{init}")
+    assert install in printed
+    assert doctor in printed
+    if has_redis:
+        site.start_redis()
+        status, refusal = site.machines.attempt(ADMIN, install)
+        assert status != 0
+        assert "port 6379, which is taken" in refusal
+        site.machines.run("node1", "test ! -e /etc/ironkv")
+        printed += site.machines.run(ADMIN, command_of(*MIGRATION, "ironkv init --proxy-port"))
+        site.proxy_port = 6390
+    printed += site.machines.run(ADMIN, install)
     site.check_doctor()
+    findings = site.machines.attempt(ADMIN, doctor)[1]
+    for subject in ("certificates", "proxies", "archive"):
+        assert f"✓ {subject}" in findings, findings
+    assert "✓ nodes" in site.machines.attempt("node2", "ironkv doctor")[1]  # from the installed files
+    site.run(". ./bucket.env\n" + "".join(blocks_of("production.md", "Test the restore")))
+    for port in (site.proxy_port, site.proxy_port + 1):
+        login = f"REDISCLI_AUTH=$(cat {FOLDER}/app.secret) {REDIS_CLI} --user app"
+        assert site.run(f"ssh {APP} {login} -p {port} EXISTS orders").strip() == "0"
+    site.check_console()
+    check_secrets_are_hidden(site, printed)
+    set_up_prometheus(site)
+    site.run(*blocks_of("production.md", "Schedule a backup"))
 
-    proxy, client = blocks("Connect the application")
-    site.run(proxy)
-    python = f"PYTHONPATH={site.machines.shared}/shop /usr/bin/python3 -c {shlex.quote(client)}"
-    site.run(f"ssh {APP} APP_PASSWORD=$(cat app.secret) {shlex.quote(python)}")
 
-    site.run(*blocks("Set up Prometheus"))
-    site.run(*blocks("Schedule a backup"))
-    site.run(*blocks("Test the restore"))
-    findings = site.attempt(command_of("production.md", "Checklist", "ironkv doctor"))[1]
-    assert "✓ certificates" in findings
-    assert "✓ proxies" in findings
+def check_secrets_are_hidden(site: Installation, printed: str) -> None:
+    """Check the output of the commands, the arguments of all processes, and the files that all can read."""
+    secrets = site.run(f". ./bucket.env\ncat {FOLDER}/*.secret\necho $AWS_SECRET_ACCESS_KEY").split()
+    readable = "find /etc/ironkv /etc/systemd/system /run/ironkv* -type f -perm -o=r -exec cat {} +"
+    visible = printed + site.run("ps -eww -o args") + site.attempt(readable, on="node1")[1]
+    assert "BEGIN CERTIFICATE" in visible
+    assert not [secret for secret in (*secrets, "PRIVATE KEY") if secret in visible]
 
 
 def as_user(site: Installation, user: str, command: str) -> str:
     """Send a command to node1 with redis-cli, and return the reply as text."""
-    return site.run(f"IRONKV_PASSWORD=$(cat {user}.secret) redis-cli --user {user} {command}")
+    return site.run(f"IRONKV_PASSWORD=$(cat {FOLDER}/{user}.secret) redis-cli --user {user} {command}")
 
 
 def check_rights(site: Installation) -> None:
-    assert "NOAUTH" in site.run("command redis-cli -h node1 -p 7000 --tls --cacert ca.pem GET orders")
+    assert "NOAUTH" in site.run(f"{REDIS_CLI} -h node1 -p 7000 --tls --cacert $IRONKV_CACERT GET orders")
     assert "user=app" in as_user(site, "app", "CLIENT LIST")  # a worker of RQ 2 does not start without it
     for user, command in [
         ("app", "FLUSHALL"),
@@ -100,8 +121,8 @@ def check_rights(site: Installation) -> None:
         assert "NOPERM" in as_user(site, user, command)
     visible = as_user(site, "monitor", "INFO everything")
     assert "maxmemory" in visible
-    assert not [secret for secret in site.run("cat *.secret").split() if secret in visible]
-    login = "IRONKV_USER=monitor IRONKV_PASSWORD=$(cat monitor.secret)"
+    assert not [secret for secret in site.run(f"cat {FOLDER}/*.secret").split() if secret in visible]
+    login = f"IRONKV_USER=monitor IRONKV_PASSWORD=$(cat {FOLDER}/monitor.secret)"
     assert "✓ nodes" in site.attempt(f"{login} ironkv doctor")[1]
 
 
@@ -109,34 +130,35 @@ def check_rights(site: Installation) -> None:
 
 
 def migrate_from_redis(site: Installation) -> None:
-    set_password, copy, relay, switch, stop_relaying = blocks_of(*MIGRATION)
+    set_password, print_user, copy, relay, switch, stop_relaying = blocks_of(*MIGRATION)
     source = f"export IRONKV_SOURCE_PASSWORD={REDIS_PASSWORD}\n"
-    site.application.connect_to(f"redis://:{REDIS_PASSWORD}@10.0.0.5:6379")
+    address = {"10.0.0.5:6379": REDIS_ADDRESS}
+    to_redis = f"REDISCLI_AUTH={REDIS_PASSWORD} {REDIS_CLI} -e -h node1"
+    site.application.connect_to(f"redis://:{REDIS_PASSWORD}@{REDIS_ADDRESS}")
     fill = f"for n = 1, {CUSTOMERS} do redis.call('HSET', 'customer:' .. n, 'name', n) end"
-    site.run(f'REDISCLI_AUTH={REDIS_PASSWORD} command redis-cli -e -h redis EVAL "{fill}" 0')
+    site.run(f'{to_redis} EVAL "{fill}" 0')
     site.run(source + set_password)
-    copied = site.run(source + copy)
+    assert site.run(f"{print_user.strip()} | {to_redis}").strip() == "OK"
+    copied = site.run(source + filled(copy, address))
+    own_options = "IRONKV_PROXY_OPTIONS=--maxclients 5000\n"
     for node in NODES:
-        site.run(relay, on=node)
-    site.application.connect_to(f"redis://:{REDIS_PASSWORD}@127.0.0.1:6379")
+        site.run(f"echo {own_options.strip()} > /etc/ironkv/proxy.env\n{filled(relay, address)}", on=node)
+    site.application.connect_to(site.url_of("app.secret"))  # the only change of its settings
     assert switch.strip() in copied
     assert "3 relaying proxies" in site.run(source + switch)
     site.check_orders()
     if APP not in site.machines.booted:
         site.application.stop()  # only a real systemd keeps the proxy's port open during a restart
     for node in NODES:
-        site.run(stop_relaying, on=node)
+        assert site.run(f"{stop_relaying}cat /etc/ironkv/proxy.env", on=node) == own_options
     if APP not in site.machines.booted:
         site.application.start()
-    site.machines.run("redis", "systemctl stop redis")
+    site.machines.run("node1", "systemctl stop redis")
     site.check_orders()
 
-    site.application.connect_to(site.url_of("app", "app.secret"))
     site.run(command_of(*MIGRATION, "redis-cli -e ACL SETUSER"))
     old_login = f"IRONKV_PASSWORD={REDIS_PASSWORD} redis-cli --user default PING"
     assert "WRONGPASS" in site.attempt(old_login)[1]
-    site.run(BACKUP_JOB)
-    assert "orders" in site.run(*blocks_of("production.md", "Test the restore"))
 
 
 def transfer_leadership(site: Installation) -> None:
@@ -145,36 +167,47 @@ def transfer_leadership(site: Installation) -> None:
     site.application.wait_for_orders()
 
 
+def run_ids(site: Installation) -> set[str]:
+    return {site.run(f"redis-cli -h {node} INFO server | grep -E '^(process|run)_id'") for node in NODES}
+
+
 def change_the_password(site: Installation) -> None:
     add_new, remove_old = blocks_of("security.md", "Change a password")
-    site.run(f"cp app.secret old.secret\n{add_new}")
+    site.run(f"cp {FOLDER}/app.secret old.secret\ncd {FOLDER}\n{add_new}")
     transfer_leadership(site)
-    site.application.connect_to(site.url_of("app", "app.secret.new"))
-    site.run(remove_old)
+    site.application.connect_to(site.url_of("app.secret.new"))
+    site.run(f"cd {FOLDER}\n{remove_old}")
+    assert OLD_SETTINGS not in install_new_bundles(site)
     transfer_leadership(site)
     assert "WRONGPASS" in site.attempt("IRONKV_PASSWORD=$(cat old.secret) redis-cli --user app PING")[1]
 
 
 def renew_the_certificates(site: Installation) -> None:
-    section = "production.md", "Create certificates and passwords"
-    _, create = blocks_of(*section)
-    site.run(create + command_of(*section, "./copy-files"))
+    before = run_ids(site)
+    assert OLD_SETTINGS not in install_new_bundles(site)
     for node in NODES:
         for port in (7000, 8379):
             served = f"openssl s_client -connect {node}:{port} 2>/dev/null | openssl x509"
-            site.run(f"until cmp {node}.pem <({served}); do sleep 1; done")
+            new = f"tar -xOf {FOLDER}/{node}.tar node.pem | openssl x509"
+            site.run(f"until cmp <({new}) <({served}); do sleep 1; done")
+    transfer_leadership(site)
+    assert run_ids(site) == before
 
 
 def change_maxmemory(site: Installation) -> None:
-    for commands in blocks_of("configure.md", "Change a setting while a node runs"):
-        site.run(filled(commands, {"4gb": "300mb"}))
+    (commands,) = blocks_of("configure.md", "Change a setting while a node runs")
+    site.run(filled(commands, {"4gb": "300mb"}))
     assert "Permission denied" in site.run("redis-cli CONFIG REWRITE")
+    site.run(f"sed -i s/256mb/300mb/ {FOLDER}/settings.toml")
+    for _ in range(2):  # the second run changes no setting, but the restart is still due
+        assert install_new_bundles(site).count(OLD_SETTINGS) == len(NODES)
     check_maxmemory(site)
 
 
 def check_maxmemory(site: Installation) -> None:
     """Check that each node has the value of the operator's settings file."""
-    expected = sources.load(["--maxmemory", site.run("grep '^maxmemory =' ironkv.toml").split('"')[1]], {})
+    line = site.run(f"grep '^maxmemory =' {FOLDER}/settings.toml")
+    expected = sources.load(["--maxmemory", line.split('"')[1]], {})
     for node in NODES:
         assert (
             int(site.run(f"redis-cli -h {node} CONFIG GET maxmemory").split()[1]) == expected.limits.maxmemory
@@ -182,22 +215,32 @@ def check_maxmemory(site: Installation) -> None:
 
 
 def replace_a_machine(site: Installation) -> None:
-    """Lose the leader's machine, which has the operator's files and is the first one that the tools try."""
+    """Lose the leader's machine, which is also the first one that the tools try."""
     site.run("ironkv members transfer node1")
-    site.run("tar -c -C /srv ironkv | ssh vault 'cat > secrets.tar'")
     site.machines.replace("node1")
     assert "backed up" in site.run("ironkv backup node1-is-lost.backup --leader", on="node2")
     site.install_on("node1")
-    site.machines.run("node1", "ssh vault cat secrets.tar | tar -x -C /srv")
-    (commands,) = blocks_of("members.md", "Replace a node")
-    copy_files, start = filled(commands, {"node2": "node1"}).split("\n", 1)
-    site.machines.run("node1", f"cd /srv/ironkv\n{copy_files}")  # the tools' environment is one of the files
-    site.run(start)
-    proxy, _ = blocks_of("production.md", "Connect the application")
-    site.run(filled(proxy, {"node1 node2 node3": "node1"}))
-    (prometheus,) = blocks_of("production.md", "Set up Prometheus")
-    site.run(filled(prometheus, {"node1 node2": "node1"}))
-    site.run(*blocks_of("production.md", "Schedule a backup"))
+    status, refusal = site.attempt(f"ssh node1 /opt/ironkv/bin/ironkv install - < {FOLDER}/node2.tar")
+    assert status != 0
+    assert "not an address of this machine" in refusal
+    site.run(filled(*blocks_of("members.md", "Replace a node"), {"node2": "node1"}))
+    set_up_prometheus(site, "node1")
+    site.check_console()
+
+
+def add_and_remove_a_machine(site: Installation) -> None:
+    site.install_on(SPARE)
+    commands, _ = blocks_of("members.md", "Add a node")
+    assert commands.splitlines()[-1] in site.run(commands)  # `ironkv init` prints the same command
+    site.run(f"until ironkv members | grep '{SPARE}.* voter'; do sleep 1; done")
+    site.check_doctor()
+    site.run(f"ironkv members transfer {SPARE}")
+    site.check_orders()
+    section = "members.md", "Remove a node"
+    site.run(filled(command_of(*section, "ironkv members remove"), {"node2": SPARE}) + " --yes")
+    site.run(f"systemctl stop ironkv@{SPARE}\nsystemctl stop ironkv-proxy", on=SPARE)
+    site.run(filled(command_of(*section, "ironkv init --remove"), {"node2": SPARE}))
+    install_new_bundles(site)
 
 
 def undo_a_flush(site: Installation) -> None:
@@ -219,7 +262,12 @@ def undo_a_flush(site: Installation) -> None:
 def restore_last_night(site: Installation, restore: Callable[[], object]) -> None:
     """Let the cron job take a backup, and `restore` it some orders later."""
     before = site.application.orders()
-    site.run(f"{BACKUP_JOB}\nssh vault 'cat $(ls ironkv/*.backup | tail -n 1)' > monday.backup")
+    site.run(f"{BACKUP_JOB}\ncp $(ls /var/backups/ironkv/*.backup | tail -n 1) monday.backup")
+    site.run(
+        filled(
+            command_of("production.md", "Schedule a backup", "ironkv backup FILE"), {"FILE": "monday.backup"}
+        )
+    )
     site.application.wait_for_orders()
     site.application.stop()
     restore()
@@ -243,16 +291,15 @@ def restore_as_a_new_cluster(site: Installation) -> None:
 def restart_all_nodes(site: Installation) -> None:
     """With a connection that cannot work, the guide's loop must stop before the first restart."""
     (loop,) = blocks_of("upgrade.md", "Rolling restart and upgrade")
-
-    def run_ids() -> set[str]:
-        return {site.run(f"redis-cli -h {node} INFO server | grep -E '^(process|run)_id'") for node in NODES}
-
-    before = run_ids()
+    before = run_ids(site)
     status, output = site.attempt(f"unset IRONKV_CACERT\n{loop}")
     assert status != 0, output
-    assert run_ids() == before
+    assert run_ids(site) == before
     site.run(loop)
-    assert run_ids().isdisjoint(before)
+    assert run_ids(site).isdisjoint(before)
+    assert "ironkv@" not in "".join(
+        line for line in install_new_bundles(site).splitlines() if OLD_SETTINGS in line
+    )
     check_maxmemory(site)
 
 
@@ -264,6 +311,7 @@ WEEK: dict[Callable[[Installation], None], tuple[str, ...]] = {
     renew_the_certificates: (),
     change_maxmemory: (),
     replace_a_machine: NODE_IS_DOWN,
+    add_and_remove_a_machine: (),
     undo_a_flush: NODE_IS_DOWN,
     restore_into_the_running_cluster: (),
     restore_as_a_new_cluster: (*NODE_IS_DOWN, "IronKVClusterUnreachable"),
@@ -276,7 +324,7 @@ WEEK: dict[Callable[[Installation], None], tuple[str, ...]] = {
 def site(request: pytest.FixtureRequest) -> Iterator[Installation]:
     OPENSSL.require()
     # The stand-in for ssh cannot leave a container, so the operator's machine is never booted.
-    booted = [name for name in NODES if name != ADMIN] if request.param == "systemd" else []
+    booted = [*NODES] if request.param == "systemd" else []
     # The usual temporary folder may be in memory, of which the doctor rightly warns.
     with (
         tempfile.TemporaryDirectory(dir="/var/tmp") as folder,
@@ -300,12 +348,12 @@ def test_one_cluster_lives_through_the_guides(site: Installation) -> None:
     steps = {step.__name__: step for step in WEEK}
     chosen = os.environ.get("GUIDE_STEPS", ",".join(steps)).split(",")
     began_s = time.time()
-    set_up(site)
+    is_migrated = migrate_from_redis.__name__ in chosen
+    set_up(site, has_redis=is_migrated)
     site.check_doctor()
     site.check_alerts(began_s, ())
-    is_migrated = migrate_from_redis.__name__ in chosen
     if not is_migrated:
-        site.application.connect_to(site.url_of("app", "app.secret"))
+        site.application.connect_to(site.url_of("app.secret"))
     for name in chosen:
         began_s = time.time()
         steps[name](site)

@@ -47,13 +47,13 @@ def redis_port(tmp_path: Path) -> Iterator[int]:
 def test_the_commands_of_the_guides_run_unchanged(redis_port: int, run: Run) -> None:
     assert "node3" in run(command_of("monitoring.md", "Check the status", "ironkv status"))
 
-    set_password, copy, _, switch, _ = blocks_of("migration.md", "From a running Redis to IronKV")
+    set_password, _, copy, _, switch, _ = blocks_of("migration.md", "From a running Redis to IronKV")
     run(f"REDISCLI_AUTH=old redis-cli -e -p {redis_port} RPUSH orders 1")
     run(f"IRONKV_SOURCE_PASSWORD=old\n{set_password}")
     login = "export IRONKV_SOURCE_PASSWORD=old REDISCLI_AUTH=old\n"
     run(login + filled(copy, {"10.0.0.5:6379": f"127.0.0.1:{redis_port}"}) + switch)
 
-    change, _ = blocks_of("configure.md", "Change a setting while a node runs")
+    (change,) = blocks_of("configure.md", "Change a setting while a node runs")
     assert run(login + filled(change, {"4gb": "300mb"})).split() == ["OK"] * 3
     run(login + command_of("backup.md", "Take a backup", "ironkv backup monday"))
 

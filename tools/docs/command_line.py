@@ -28,7 +28,11 @@ COMMON = frozenset({"print the result as JSON", "do not ask for confirmation", "
 ENVIRONMENT = """\
 ## Connection from the environment
 
-Set these variables once, and every command connects to the same cluster without further options:
+With `--dir` and the folder of `ironkv init`, a command connects as `admin`, unless you name another user. \
+On a machine that `ironkv install` has set up, so does a command of root that has neither an address nor \
+`IRONKV_ENDPOINTS`.
+
+Otherwise set these variables once, and every command connects to the same cluster without further options:
 
 ```bash
 export IRONKV_ENDPOINTS=node1,node2,node3 IRONKV_CACERT=/etc/ironkv/ca.pem
@@ -46,8 +50,8 @@ export IRONKV_USER=monitor IRONKV_PASSWORD=$(cat monitor.secret)
 | `IRONKV_KEY` | `--key` | private key of the client certificate |
 | `IRONKV_SNI` | `--sni` | name to expect in the certificates |
 
-A command without an address connects to 127.0.0.1:6379. If that is a stopped node of the local cluster \
-in the working directory, the command uses the other nodes of that cluster.
+Any other command without an address connects to 127.0.0.1:6379. If that is a stopped node of the local \
+cluster in the working directory, the command uses the other nodes of that cluster.
 
 A command uses the first listed node that knows a leader, or else the first one that answers. It asks each \
 node with INFO, and skips a node that is silent for 3 seconds.

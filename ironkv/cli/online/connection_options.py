@@ -2,7 +2,8 @@
 
 Each value comes from an option, which is named as in redis-cli, or else from an environment variable, as in
 etcdctl. The *endpoints* are the addresses at which a tool may enter the cluster: the one address on the
-command line, or else the list in IRONKV_ENDPOINTS. Most tools only call `add_options` and `access_from`.
+command line, or else the list in IRONKV_ENDPOINTS. The folder of `ironkv init`, and the files that `ironkv
+install` writes, can stand in for the environment. Most tools only call `add_options` and `access_from`.
 
 Take care when adding an environment variable. `ironkv serve` treats names of the form IRONKV_SECTION_KEY as
 settings, so a tool's variable must not resemble the name of a section. That rules out IRONKV_NODES and
@@ -20,6 +21,7 @@ import re
 import ssl
 from collections.abc import Callable
 from dataclasses import replace
+from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
@@ -31,6 +33,7 @@ from ironkv.admin.local.nodes import Node
 from ironkv.cli import arguments
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.local.directory import ClusterDirectory
+from ironkv.cli.production import inventory
 from ironkv.system import tls
 from ironkv.system.certificates import ContextSource
 
@@ -44,7 +47,7 @@ TLS_VARIABLES: Final = {
 }  # fmt: skip
 """Environment variables by the options that override them."""
 URL_FORM: Final = "redis://[USER:PASSWORD@]HOST[:PORT]"
-DIR_HELP: Final = "directory of a cluster from `ironkv cluster start`, in place of an address"
+DIR_HELP: Final = "folder of `ironkv init` or `ironkv cluster start`, in place of an address"
 
 
 class Url(NamedTuple):
@@ -165,9 +168,8 @@ def with_environment(options: argparse.Namespace) -> argparse.Namespace:
     """Return a copy of the parsed options, completed from the environment and then from `DEFAULTS`.
 
     The result also has `endpoints`, the hosts and ports in IRONKV_ENDPOINTS. An empty variable counts as
-    unset. The option --dir names the directory of a local cluster, whose files give the addresses and the TLS
-    settings. So with --dir, only the login is taken from the environment. Raises WrongUsage if
-    IRONKV_ENDPOINTS is invalid.
+    unset. The option --dir names a directory whose files give the addresses and the TLS settings. So with
+    --dir, only the login is taken from the environment. Raises WrongUsage if IRONKV_ENDPOINTS is invalid.
     """
     environment: dict[str, object] = {
         "user": os.environ.get(USER, ""),
@@ -212,9 +214,20 @@ def endpoints_from(options: argparse.Namespace) -> list[Access]:
         except EOFError:
             raise Refused("no password was entered", exit_status.NO_PERMISSION) from None
     has_address = "host" in options or "port" in options
+    if "dir" in options and has_address:
+        raise WrongUsage("use either --dir or an address, not both")
+    folder: Path | None = getattr(options, "dir", None)
+    is_installed = os.access(inventory.INSTALLED / inventory.ADMIN_SECRET, os.R_OK)
+    if is_installed and not (folder or has_address or given.endpoints):
+        folder = inventory.INSTALLED
+    if folder is not None and (listed := inventory.Inventory.read(folder)) and listed.hosts:
+        # A password without a user may be in the environment for another server, such as the old Redis.
+        if not (given.user or given.askpass or "password" in options):
+            password = inventory.read_secret(folder / inventory.ADMIN_SECRET)
+        context = tls_context(str(folder / inventory.AUTHORITY))
+        user = given.user or inventory.ADMIN
+        return [Access(each, listed.port, user, password, context) for each in listed.hosts]
     if "dir" in options:
-        if has_address:
-            raise WrongUsage("use either --dir or an address, not both")
         local = ClusterDirectory.find(options.dir).access()
         return [local if password is None else replace(local, user=given.user, password=password)]
     access = Access(given.host, given.port, given.user, password, context_of(given), given.sni)

@@ -25,6 +25,7 @@ from ironkv.cli.failure import Refused, WrongUsage, confirm
 from ironkv.cli.local.directory import ClusterDirectory
 from ironkv.cli.online import connection_options
 from ironkv.cli.online.node_queries import ANSWER_S
+from ironkv.cli.production.inventory import Inventory
 from ironkv.errors import CommandError
 from ironkv.modules.shards import client as shards
 from ironkv.modules.shards.cli import shard_changes, shard_check, shard_plan, shard_requirements, sharding
@@ -120,7 +121,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _directory(options: argparse.Namespace) -> ClusterDirectory | None:
-    return ClusterDirectory.find(options.dir) if "dir" in options else None
+    """Return the directory of the local cluster that --dir names, or None for any other cluster."""
+    if "dir" not in options or Inventory.read(options.dir):
+        return None
+    return ClusterDirectory.find(options.dir)
 
 
 @contextlib.contextmanager

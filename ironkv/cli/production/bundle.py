@@ -1,0 +1,65 @@
+"""Bundle: a tar file with everything that one machine needs, which `init` writes and `install` reads."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import tarfile
+import time
+from collections.abc import Mapping
+from typing import BinaryIO, Final
+
+from ironkv import exit_status
+from ironkv.cli.failure import Refused
+from ironkv.cli.production.inventory import ADMIN_SECRET, AUTHORITY, INVENTORY
+from ironkv.cli.production.node_file import CERTIFICATE
+
+SETTINGS: Final = "node.toml"
+CREDENTIALS: Final = "archive.env"
+FILES: Final = (INVENTORY, SETTINGS, CERTIFICATE, AUTHORITY, ADMIN_SECRET, CREDENTIALS)
+CHECKSUMS: Final = "SHA256SUMS"
+"""File with the checksums of the others, because tar itself protects only its headers."""
+SIZE_MAX: Final = 4 << 20
+"""Maximum bytes that are read of a bundle. A real one has about 10 kB."""
+
+
+def pack(files: Mapping[str, bytes]) -> bytes:
+    """Return a bundle. `files` has the content for each name in `FILES`."""
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w") as tar:
+        for name, content in {**files, CHECKSUMS: _checksums(files)}.items():
+            member = tarfile.TarInfo(name)
+            member.size = len(content)
+            member.mode = 0o600
+            member.mtime = int(time.time())
+            tar.addfile(member, io.BytesIO(content))
+    return packed.getvalue()
+
+
+def unpack(stream: BinaryIO) -> dict[str, bytes]:
+    """Return the content for each name in `FILES`. Raises Refused, OSError.
+
+    Nothing is extracted to the disk, so no name or link in the tar file can choose where `install` writes.
+    """
+    try:
+        with tarfile.open(fileobj=io.BytesIO(stream.read(SIZE_MAX)), mode="r:") as tar:
+            files = {name: _read(tar, name) for name in FILES}
+            if _read(tar, CHECKSUMS) != _checksums(files):
+                raise ValueError("a checksum is wrong")
+    except (tarfile.TarError, KeyError, ValueError) as error:
+        raise Refused(
+            f"this is not a complete bundle of `ironkv init`: {error.args[0]}", exit_status.FATAL_ERROR
+        ) from None
+    return files
+
+
+def _read(tar: tarfile.TarFile, name: str) -> bytes:
+    member = tar.getmember(name)
+    content = tar.extractfile(member) if member.isreg() and member.size < SIZE_MAX else None
+    if content is None:
+        raise ValueError(f"{name} is not a small, regular file")
+    return content.read()
+
+
+def _checksums(files: Mapping[str, bytes]) -> bytes:
+    return "".join(f"{hashlib.sha256(files[name]).hexdigest()}  {name}\n" for name in FILES).encode()

@@ -1,0 +1,329 @@
+"""`ironkv init`: creates or updates the folder of a cluster, and writes a bundle for each machine.
+
+All files are computed and checked before the first one is written, and each is replaced atomically. The
+inventory of a new folder lists no machine until all secrets are on disk. Until then, no bundle exists, so a
+repeated run may create new secrets. After that, a missing secret is an error, because the cluster would not
+know a new one.
+"""
+
+from __future__ import annotations
+
+import argparse
+import fcntl
+import os
+import re
+import secrets
+import shlex
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import tomlkit
+from tomlkit.exceptions import TOMLKitError
+
+from ironkv import exit_status
+from ironkv.cli import arguments, output
+from ironkv.cli.failure import Refused, WrongUsage, user_name
+from ironkv.cli.pages import shared_file, with_full_paths
+from ironkv.cli.production import bundle, credentials
+from ironkv.cli.production.inventory import (
+    ADMIN_SECRET,
+    AUTHORITY,
+    INVENTORY,
+    Inventory,
+    address,
+    checked_host,
+    node_id,
+    read_secret,
+)
+from ironkv.cli.production.node_file import (
+    CERTIFICATE,
+    FIRST_SETTINGS,
+    OWN_SETTINGS,
+    SECRETS,
+    checked,
+    node_settings,
+)
+from ironkv.config.settings import Settings
+from ironkv.config.validation import value_at
+from ironkv.storage.directory import replacing
+from ironkv.system.units import size
+
+DEFAULT_FOLDER: Final = Path("ironkv-production")
+AUTHORITY_KEY: Final = "ca.key"
+PROXY_PORT: Final = 6379
+HEADING: Final = (
+    "# `ironkv install` overwrites this file. Edit settings.toml in the folder of `ironkv init`.\n\n"
+)
+
+
+def _host(text: str) -> str:
+    try:
+        return checked_host(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _bucket(text: str) -> str:
+    url = arguments.url(text)
+    if url.startswith("file:"):
+        raise argparse.ArgumentTypeError("must be a bucket, because all nodes have to share the archive")
+    return url
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = (
+        "Creates a private folder with a certificate authority, the secrets, the settings and one bundle for "
+        "each machine, which `ironkv install` then installs there. Run the command again to renew the "
+        "certificates, to change a setting or to add a machine. The folder remembers all machines and "
+        "options.\n\n"
+        "example:\n  ironkv init node1 node2 node3 --maxmemory 6gb --archive s3://backups/shop"
+    )
+    option = parser.add_argument
+    option("hosts", nargs="*", type=_host, metavar="HOST", help="host name or IP address of a machine to add")
+    option(
+        "--dir",
+        type=arguments.path,
+        default=DEFAULT_FOLDER,
+        help=f"folder to create or update (default: {DEFAULT_FOLDER})",
+    )
+    option("--name", help="name of the cluster (default: ironkv)")
+    option("--maxmemory", metavar="SIZE", help="memory for the data on each node (default: 1gb)")
+    option("--archive", type=_bucket, metavar="URL", help="back up continuously to this bucket")
+    option(
+        "--archive-credentials",
+        type=arguments.path,
+        metavar="FILE",
+        help="file with lines such as AWS_ACCESS_KEY_ID=... (default: with --archive, those variables of the "
+        "environment)",
+    )
+    option(
+        "--proxy-port",
+        type=arguments.integer(1024, 65534),
+        metavar="PORT",
+        help=f"port of the proxies, which also use the next one to fail fast (default: {PROXY_PORT})",
+    )
+    option(
+        "--remove",
+        type=_host,
+        action="append",
+        default=[],
+        metavar="HOST",
+        help="forget a machine that is no longer a member; may be repeated",
+    )
+    arguments.add_json(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    folder: Path = options.dir
+    if not (options.hosts or folder.exists()):
+        raise WrongUsage(f"{folder} does not exist: name the machines of a new cluster, or give --dir")
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # two runs would give their bundles different secrets
+        with arguments.commentary(options):
+            hosts = _update(folder, options)
+    finally:
+        os.close(lock)
+    if options.json:
+        output.as_json({"bundles": {host: str(folder / _bundle_name(host)) for host in hosts}})
+    return 0
+
+
+def _update(folder: Path, options: argparse.Namespace) -> list[str]:
+    """Write the folder's files, print what to do next, and return the machines."""
+    # Late, so that completion and the help of other commands do not load `cryptography`.
+    from ironkv.cli.production.authority import Authority, create_authority
+
+    before = _inventory_of(folder)
+    hosts = _hosts(before.hosts, options.hosts, options.remove)
+    own = _own_settings(folder, before, options)
+    variables = _credentials(folder, options)
+    files = {
+        ".gitignore": b"*\n",
+        OWN_SETTINGS: own.as_string().encode(),
+        bundle.CREDENTIALS: credentials.encode(variables),
+    }
+    if before.hosts:
+        passwords = {name: read_secret(folder / f"{name}.secret") for name in SECRETS}
+        key = (folder / AUTHORITY_KEY).read_bytes()
+        trusted = (folder / AUTHORITY).read_bytes()
+    else:
+        passwords = {name: secrets.token_hex(32) for name in SECRETS}
+        key, trusted = create_authority(before.id)
+        files |= {f"{name}.secret": f"{password}\n".encode() for name, password in passwords.items()}
+        files |= {AUTHORITY_KEY: key, AUTHORITY: trusted}
+    try:
+        authority = Authority(key, trusted)
+    except ValueError as error:
+        raise Refused(
+            f"{folder / AUTHORITY_KEY} and {AUTHORITY} cannot be used: {error}", exit_status.FATAL_ERROR
+        ) from None
+
+    trees = {host: node_settings(own.unwrap(), host, hosts, passwords) for host in hosts}
+    settings = checked(trees[hosts[0]], OWN_SETTINGS)
+    proxy_port = options.proxy_port or before.proxy_port
+    if {proxy_port, proxy_port + 1} & {settings.server.port, settings.cluster.port, settings.http.port}:
+        raise WrongUsage(f"the nodes use port {proxy_port} or {proxy_port + 1}: choose another --proxy-port")
+    inventory = Inventory(before.id, hosts, settings.server.port, proxy_port)
+    files[INVENTORY] = inventory.encode()
+    files |= inventory.shell_files(folder)
+    files |= _prometheus_files(hosts, settings, trusted)
+    for host, tree in trees.items():
+        files[_bundle_name(host)] = bundle.pack(
+            {
+                INVENTORY: inventory._replace(host=host).encode(),
+                bundle.SETTINGS: (HEADING + tomlkit.dumps(tree)).encode(),
+                CERTIFICATE: authority.issue(host),
+                AUTHORITY: _only_certificates(trusted),
+                ADMIN_SECRET: f"{passwords['admin']}\n".encode(),
+                bundle.CREDENTIALS: files[bundle.CREDENTIALS] if settings.archive.url else b"",
+            }
+        )
+
+    folder.chmod(0o700)
+    _write(folder, {INVENTORY: before.encode()})
+    # An outdated bundle may list too few machines, and must not survive an interruption.
+    for host in before.hosts:
+        (folder / _bundle_name(host)).unlink(missing_ok=True)
+    _write(folder, files)
+
+    print(f"{folder} has the bundles of the cluster {settings.cluster.name}, and all its secrets.")
+    print(f"  machines:     {' '.join(hosts)}")
+    print(f"  certificates: valid until {authority.valid_until:%Y-%m-%d}; this command renews them")
+    print(f"  maxmemory:    {size(settings.limits.maxmemory)}, set in {folder / OWN_SETTINGS}")
+    _print_protection(hosts, settings, variables)
+    _print_next_steps(folder, before, inventory, settings)
+    return hosts
+
+
+def _inventory_of(folder: Path) -> Inventory:
+    """Return the folder's inventory, or one without machines for an empty folder. Raises Refused."""
+    if folder.stat().st_uid != os.geteuid():
+        raise Refused(f"{folder} does not belong to the user {user_name()}", exit_status.NO_PERMISSION)
+    found = Inventory.read(folder)
+    if found is not None and not found.host:
+        return found
+    # The first write of the inventory may have been interrupted, and have left its temporary file.
+    if {*folder.iterdir()} - {*folder.glob(f"{INVENTORY}.*.new")}:
+        raise Refused(f"{folder} is not empty, and was not created by `ironkv init`: choose another --dir")
+    return Inventory(secrets.token_hex(8), [], 0, PROXY_PORT)
+
+
+def _hosts(before: list[str], added: list[str], removed: list[str]) -> list[str]:
+    """Return the new list of machines. Raises WrongUsage."""
+    if unknown := [host for host in removed if host not in before]:
+        raise WrongUsage(f"--remove: {unknown[0]} is not one of the machines")
+    hosts = [host for host in dict.fromkeys([*before, *added]) if host not in removed]
+    if removed and (len(hosts) < 2 or {*hosts}.isdisjoint(before)):
+        raise WrongUsage(
+            "--remove must leave two machines, of which one is not new. Otherwise an empty machine could "
+            "found a second cluster"
+        )
+    if not hosts:
+        raise WrongUsage("name the machines of the cluster, as in `ironkv init node1 node2 node3`")
+    if len({*map(node_id, hosts)}) < len(hosts):
+        raise WrongUsage("the host names must differ in their first 64 characters")
+    return hosts
+
+
+def _own_settings(folder: Path, before: Inventory, options: argparse.Namespace) -> tomlkit.TOMLDocument:
+    """Return the operator's settings, with those of the command line. Raises WrongUsage, OSError."""
+    file = folder / OWN_SETTINGS
+    try:
+        document = tomlkit.parse(file.read_bytes().decode() if before.hosts else FIRST_SETTINGS)
+    except (TOMLKitError, UnicodeDecodeError) as error:
+        raise WrongUsage(f"{file}: not valid TOML: {error}") from None
+    checked(document.unwrap(), str(file))
+    for section, key, option in (
+        ("cluster", "name", "name"),
+        ("limits", "maxmemory", "maxmemory"),
+        ("archive", "url", "archive"),
+    ):
+        value = getattr(options, option)
+        if value is not None:
+            checked({section: {key: value}}, f"--{option}")
+            table: Any = document.setdefault(section, tomlkit.table())
+            table[key] = value
+    if options.archive_credentials and not value_at(document, ("archive", "url")):
+        raise WrongUsage("--archive-credentials needs --archive")
+    return document
+
+
+def _credentials(folder: Path, options: argparse.Namespace) -> dict[str, str]:
+    """Return the variables for the archive. Raises WrongUsage, OSError.
+
+    The environment counts only with --archive. Otherwise a renewal of the certificates would give the nodes
+    whichever credentials the operator's shell has on that day.
+    """
+    if options.archive_credentials:
+        return credentials.portable(credentials.from_file(options.archive_credentials))
+    file = folder / bundle.CREDENTIALS
+    stored = credentials.from_file(file) if file.exists() else {}
+    if options.archive:
+        stored |= credentials.from_environment(options.archive, os.environ)
+    return credentials.portable(stored)
+
+
+def _only_certificates(trusted: bytes) -> bytes:
+    """Return the certificates in a PEM file. An operator's own file may also contain the CA's key."""
+    return b"".join(re.findall(rb"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----\s*", trusted))
+
+
+def _prometheus_files(hosts: list[str], settings: Settings, trusted: bytes) -> dict[str, bytes]:
+    """Return the files for /etc/prometheus."""
+    targets = ", ".join(f'"{address(host, settings.http.port)}"' for host in hosts)
+    job = shared_file("deploy/prometheus/prometheus.yml").read_text("utf-8")
+    return {
+        "prometheus/prometheus.yml": re.sub(r"targets: \[.*\]", f"targets: [{targets}]", job).encode(),
+        "prometheus/ironkv-alerts.yml": shared_file("deploy/prometheus/ironkv-alerts.yml").read_bytes(),
+        "prometheus/ironkv-ca.pem": _only_certificates(trusted),
+        "prometheus/ironkv-token": settings.http.token.encode(),
+    }
+
+
+def _bundle_name(host: str) -> str:
+    return f"{host}.tar"
+
+
+def _write(folder: Path, files: Mapping[str, bytes]) -> None:
+    """Write the files in their order. Only their owner can read them."""
+    for name, content in files.items():
+        file = folder / name
+        if file.exists() and file.read_bytes() == content:
+            continue
+        file.parent.mkdir(mode=0o700, exist_ok=True)
+        with replacing(file) as out:
+            out.write(content)
+            os.fchmod(out.fileno(), 0o700 if name.startswith("bin/") else 0o600)
+
+
+def _print_protection(hosts: list[str], settings: Settings, variables: Mapping[str, str]) -> None:
+    if settings.archive.url:
+        print(f"  archive:      {settings.archive.url}")
+        print(f"  credentials:  {' '.join(variables) or 'none, so the machines need a role for the bucket'}")
+    else:
+        note = (
+            "\nThere is no --archive. If all machines are lost, so are all writes since your last backup, "
+            "and a mistaken DEL\nmay be impossible to undo. See docs/guides/production.md#schedule-a-backup."
+        )
+        print(with_full_paths(note))
+    if len(hosts) < 3:
+        print("\nWith fewer than three machines, the cluster stops when one machine fails.")
+
+
+def _print_next_steps(folder: Path, before: Inventory, inventory: Inventory, settings: Settings) -> None:
+    quoted = shlex.quote(str(folder))
+    install = f'ssh "root@$node" /opt/ironkv/bin/ironkv install - < {quoted}/$node.tar'
+    print("\nInstall the bundles, and check the cluster:\n")
+    print(f"  for node in {' '.join(inventory.hosts)}; do {install}; done")
+    for host in inventory.hosts:
+        if before.hosts and host not in before.hosts:
+            ports = f"{settings.server.port} {settings.cluster.port}"
+            print(f"  ironkv members add {node_id(host)} {host} {ports} --dir {quoted}")
+    print(f"  ironkv doctor --dir {quoted}")
+    url = "redis://app:PASSWORD@127.0.0.1"
+    print(f"\nThe application connects to its machine's proxy. PASSWORD is in {folder / 'app.secret'}.\n")
+    print(f"  {url}:{inventory.proxy_port}  for workers: requests wait during an outage")
+    print(f"  {url}:{inventory.proxy_port + 1}  for web requests: they fail fast during an outage")

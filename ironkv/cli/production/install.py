@@ -1,0 +1,397 @@
+"""`ironkv install`: installs a bundle on this machine, and starts its node and its proxy.
+
+All checks come before the first change. The changes follow from comparing the bundle with the machine, and
+each file is replaced atomically, so a second run completes an interrupted one. The data directory is only
+read, and a running service is never restarted, because the other nodes may be down.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import grp
+import json
+import os
+import pwd
+import shutil
+import socket
+import stat
+import subprocess
+import time
+import tomllib
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from ironkv import exit_status
+from ironkv.admin.local.processes import port_is_free
+from ironkv.cli import arguments, output
+from ironkv.cli.failure import Refused
+from ironkv.cli.files import reading
+from ironkv.cli.pages import shared_file, with_full_paths
+from ironkv.cli.production import bundle
+from ironkv.cli.production.inventory import (
+    ADMIN_SECRET,
+    AUTHORITY,
+    DATA,
+    INSTALLED,
+    INVENTORY,
+    Inventory,
+    node_id,
+)
+from ironkv.cli.production.node_file import CERTIFICATE, OWN_SETTINGS, checked
+from ironkv.config.settings import Settings
+from ironkv.storage.directory import replacing
+from ironkv.storage.disk_space import NETWORK, filesystem
+from ironkv.system import cgroups, x509
+from ironkv.system.process_info import port_holder
+from ironkv.system.units import size
+
+USER: Final = "ironkv"
+NOBODY: Final = 65534
+PROGRAMS: Final = Path("/opt/ironkv/bin")
+"""Folder from which the units run IronKV."""
+COMMAND_LINK: Final = Path("/usr/local/bin/ironkv")
+UNITS: Final = Path("/etc/systemd/system")
+PROXY: Final = "ironkv-proxy"
+OUTDATED: Final = Path("/run/ironkv-outdated")
+"""Folder with a file for each service that was running when its settings changed. The file has the pid."""
+
+
+class _WantedFile(NamedTuple):
+    """A file to install. Root owns it."""
+
+    path: Path
+    content: bytes
+    mode: int
+    """Permissions. A file that only its group may read gets the group of the services."""
+    read_by: str = ""
+    """Service that must be restarted for the new content to take effect; empty if none must."""
+
+
+class _PlannedChange(NamedTuple):
+    description: str
+    make: Callable[[], object]
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = (
+        "Run this command as root. It creates the user ironkv, the files in /etc/ironkv and the systemd "
+        "units, and starts the node and the proxy. It never changes the data, and never restarts a running "
+        "service, but says when a restart is needed.\n\n"
+        "example:\n  ssh root@node1 /opt/ironkv/bin/ironkv install - < ironkv-production/node1.tar"
+    )
+    parser.add_argument(
+        "bundle",
+        type=arguments.path_or_stream,
+        metavar="BUNDLE",
+        help="this machine's file from `ironkv init`, or - for standard input",
+    )
+    parser.add_argument("--dry-run", action="store_true", help="check and list the changes, but make none")
+    parser.add_argument(
+        "--behind-nat",
+        action="store_true",
+        help="accept a bundle for an address that this machine does not have itself",
+    )
+    arguments.add_json(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    if os.geteuid() != 0:
+        raise Refused("only root can install a bundle", exit_status.NO_PERMISSION)
+    if shutil.which("systemctl") is None:
+        raise Refused("this machine has no systemd: docs/reference/files.md shows the setup by hand")
+    with reading(options.bundle) as stream:
+        content = bundle.unpack(stream)
+    inventory = Inventory.parse(content[INVENTORY], "the bundle")
+    settings = checked(tomllib.loads(content[bundle.SETTINGS].decode()), "the bundle")
+    node = f"ironkv@{node_id(inventory.host)}"
+    pids = {service: _main_pid(service) for service in (node, PROXY)}
+    installed = Inventory.read(INSTALLED)
+
+    _check_machine(inventory, installed, is_behind_nat=options.behind_nat)
+    _check_certificate(content[CERTIFICATE])
+    _check_programs(settings)
+    _check_memory(settings)
+    _check_data_directory(DATA / node_id(inventory.host), settings)
+    if not pids[node]:
+        ports = (settings.server.port, settings.cluster.port, settings.http.port)
+        _check_ports({*ports}, "the node", f"change the port in {OWN_SETTINGS}, and run `ironkv init` again")
+    held = _proxy_ports(installed) if installed and pids[PROXY] else set()
+    _check_ports(_proxy_ports(inventory) - held, "the proxy", "choose another `ironkv init --proxy-port`")
+
+    files = [file for file in _files(content, inventory, node) if not _is_installed(file)]
+    outdated = [
+        service
+        for service, pid in pids.items()
+        if pid
+        and (
+            any(file.read_by == service for file in files) or _content_of(OUTDATED / service) == pid.encode()
+        )
+    ]
+    with arguments.commentary(options):
+        for change in _changes(files, pids):
+            print(f"{inventory.host}: {'would ' * options.dry_run}{change.description}", flush=True)
+            if not options.dry_run:
+                change.make()
+        if not options.dry_run:
+            print(f"{inventory.host}: the bundle is installed, and the node and the proxy are running")
+        for service in outdated:
+            advice = "Do a rolling restart: docs/guides/upgrade.md#rolling-restart-and-upgrade"
+            if service == PROXY:
+                advice = f"Run `systemctl restart {PROXY}`"
+            print(with_full_paths(f"{inventory.host}: {service} still runs with its old settings. {advice}"))
+    if options.json:
+        output.as_json({"written": [str(file.path) for file in files], "needs_restart": outdated})
+    return 0
+
+
+# -- checks, which raise Refused
+
+
+def _check_machine(inventory: Inventory, installed: Inventory | None, *, is_behind_nat: bool) -> None:
+    """Check that the bundle is for this machine and for its cluster."""
+    if installed is not None:
+        if installed.id != inventory.id:
+            raise Refused(
+                "this machine belongs to another cluster, whose bundle came from another folder of `ironkv "
+                "init`. Use that folder, or see docs/reference/files.md#uninstall"
+            )
+        if installed.host != inventory.host:
+            raise Refused(f"this bundle is for {inventory.host}, but this machine is {installed.host}")
+        return
+    for file in (*INSTALLED.glob("*.toml"), INSTALLED / "tools.env"):
+        if file.exists():
+            raise Refused(f"{file} was written by hand, so this machine may belong to another cluster")
+    if not (is_behind_nat or _is_this_machine(inventory.host)):
+        raise Refused(
+            f"this bundle is for {inventory.host}, which is not an address of this machine "
+            f"({socket.gethostname()}). If the other nodes do reach this machine there, add --behind-nat"
+        )
+
+
+def _is_this_machine(host: str) -> bool:
+    try:
+        addresses = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)
+    except OSError as error:
+        raise Refused(f"{host} cannot be resolved on this machine: {error.strerror}") from None
+    for family, kind, _, _, target in addresses:
+        # This sends nothing. A test with bind() would pass for any address under ip_nonlocal_bind.
+        with contextlib.suppress(OSError), socket.socket(family, kind) as probe:
+            probe.connect(target)
+            if probe.getsockname()[0] in (target[0], "127.0.0.1"):
+                return True
+    return False
+
+
+def _check_certificate(pem: bytes) -> None:
+    certificate, *_ = x509.parse(pem)
+    if time.time() > certificate.not_after:
+        raise Refused("the bundle's certificate has expired: run `ironkv init` again, or correct the clock")
+    if time.time() < certificate.not_before:
+        raise Refused(
+            "the bundle's certificate is not valid yet: check the clocks here and where it was made"
+        )
+
+
+def _check_programs(settings: Settings) -> None:
+    """Check that a user without privileges can run IronKV, with the packages that the settings need."""
+
+    def can_import(modules: str) -> bool:
+        with contextlib.suppress(OSError):
+            command = [f"{PROGRAMS}/python", "-I", "-c", f"import {modules}"]
+            done = subprocess.run(
+                command, user=NOBODY, group=NOBODY, extra_groups=[], cwd="/", env={}, capture_output=True
+            )
+            return done.returncode == 0
+        return False
+
+    if not can_import("ironkv"):
+        raise Refused(
+            f"the services cannot run IronKV from {PROGRAMS.parent}. Install it there with the system's "
+            "Python, readable for all users: docs/guides/production.md#install-ironkv"
+        )
+    if settings.archive.url and not can_import("obstore, pyrage"):
+        raise Refused("the archive needs the extra `archive`: see docs/guides/install.md#the-extra-archive")
+
+
+def _check_memory(settings: Settings) -> None:
+    memory = min(cgroups.machine_bytes(), cgroups.memory_limit() or cgroups.machine_bytes())
+    safe = cgroups.safe_maxmemory(memory)
+    if settings.limits.maxmemory > safe:
+        raise Refused(
+            f"this machine has {size(memory)} of memory, which is too little for a maxmemory of "
+            f"{size(settings.limits.maxmemory)}. Run `ironkv init --maxmemory {safe >> 20}mb`, or less if "
+            "the application runs here too"
+        )
+
+
+def _check_data_directory(directory: Path, settings: Settings) -> None:
+    if (kind := filesystem(directory)) in NETWORK:
+        raise Refused(f"{directory} is on {kind}, a network file system: mount a local disk at {DATA}")
+    file = directory / "identity"
+    if not file.is_file():
+        return
+    try:
+        identity = json.loads(file.read_bytes())
+        owner = identity["node"], identity["cluster"]
+    except (ValueError, KeyError, TypeError):
+        raise Refused(f"{file} is damaged: see docs/guides/repair.md", exit_status.FATAL_ERROR) from None
+    if owner != (settings.node.id, settings.cluster.name):
+        raise Refused(
+            f"{directory} has the data of {owner[0]} in the cluster {owner[1]}, but the bundle is for "
+            f"{settings.node.id} in the cluster {settings.cluster.name}. Correct `ironkv init --name`, or "
+            "move the directory away"
+        )
+
+
+def _proxy_ports(inventory: Inventory) -> set[int]:
+    return {inventory.proxy_port, inventory.proxy_port + 1}
+
+
+def _check_ports(ports: set[int], user: str, remedy: str) -> None:
+    for port in sorted(ports):
+        if not port_is_free("0.0.0.0", port):
+            raise Refused(
+                f"{user} needs port {port}, which is taken by {port_holder(port)}. Stop that process, "
+                f"or {remedy}",
+                exit_status.UNAVAILABLE,
+            )
+
+
+# -- changes
+
+
+def _files(content: dict[str, bytes], inventory: Inventory, node: str) -> list[_WantedFile]:
+    """Return the files that this machine should have. The inventory comes first, to claim the machine."""
+    name = node_id(inventory.host)
+    settings_file = INSTALLED / f"{name}.toml"
+    is_same = _same_to_running_node(_content_of(settings_file), content[bundle.SETTINGS])
+    shell = inventory.shell_files(INSTALLED)
+    proxy = (
+        f"IRONKV_ENDPOINTS={inventory.endpoints}\n"
+        f"IRONKV_CACERT={INSTALLED / AUTHORITY}\n"
+        f"IRONKV_PROXY_PORTS='--port {inventory.proxy_port} --fail-fast-port {inventory.proxy_port + 1}'\n"
+    )
+    units = {"ironkv@.service": node, f"{PROXY}.service": PROXY}
+    return [
+        _WantedFile(INSTALLED / INVENTORY, content[INVENTORY], 0o644),
+        _WantedFile(INSTALLED / AUTHORITY, content[AUTHORITY], 0o644),
+        _WantedFile(INSTALLED / CERTIFICATE, content[CERTIFICATE], 0o640),
+        _WantedFile(settings_file, content[bundle.SETTINGS], 0o640, "" if is_same else node),
+        _WantedFile(INSTALLED / "generated" / f"{name}.env", content[bundle.CREDENTIALS], 0o600, node),
+        _WantedFile(INSTALLED / "generated" / "proxy.env", proxy.encode(), 0o644, PROXY),
+        _WantedFile(INSTALLED / ADMIN_SECRET, content[ADMIN_SECRET], 0o600),
+        *(_WantedFile(INSTALLED / each, shell[each], 0o755 if "bin/" in each else 0o644) for each in shell),
+        *(
+            _WantedFile(UNITS / unit, shared_file(f"deploy/systemd/{unit}").read_bytes(), 0o644, service)
+            for unit, service in units.items()
+        ),
+    ]
+
+
+def _same_to_running_node(old: bytes | None, new: bytes) -> bool:
+    """Return whether two settings files differ at most in the users and the members.
+
+    A running node has both from the cluster's log. It still needs a restart after it has ceased to be the
+    only node, so that the doctor sees that the node can no longer found a cluster alone.
+    """
+    try:
+        trees = [tomllib.loads(each.decode()) for each in (old or b"", new)]
+        for tree in trees:
+            del tree["server"]["users"]
+            tree["cluster"]["nodes"] = len(tree["cluster"]["nodes"]) > 1
+    except (ValueError, KeyError, TypeError):
+        return False
+    return trees[0] == trees[1]
+
+
+def _changes(files: list[_WantedFile], pids: dict[str, str]) -> Iterator[_PlannedChange]:
+    try:
+        pwd.getpwnam(USER)
+    except KeyError:
+        yield _PlannedChange(f"create the user {USER}", _create_user)
+    for file in files:
+        yield _PlannedChange(f"write {file.path}", partial(_install, file, pids.get(file.read_by, "")))
+    if COMMAND_LINK.parent.is_dir() and not os.path.lexists(COMMAND_LINK):
+        yield _PlannedChange(f"link {COMMAND_LINK}", partial(COMMAND_LINK.symlink_to, PROGRAMS / "ironkv"))
+    yield _PlannedChange(f"enable {' and '.join(pids)}", partial(_enable, [*pids]))
+    for service, pid in pids.items():
+        if not pid:
+            yield _PlannedChange(f"start {service}", partial(_start, service))
+
+
+def _content_of(path: Path) -> bytes | None:
+    return path.read_bytes() if path.exists() else None
+
+
+def _group_of(file: _WantedFile) -> int:
+    """Return the id of the file's group. Raises KeyError while the group of the services does not exist."""
+    return grp.getgrnam(USER).gr_gid if file.mode == 0o640 else 0
+
+
+def _is_installed(file: _WantedFile) -> bool:
+    try:
+        found = file.path.stat()
+        has_rights = (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == (
+            0,
+            _group_of(file),
+            file.mode,
+        )
+    except (FileNotFoundError, KeyError):
+        return False
+    return has_rights and file.path.read_bytes() == file.content
+
+
+def _install(file: _WantedFile, outdated_pid: str) -> None:
+    """Write a file. `outdated_pid` is the running process that has read the old content, if there is one."""
+    if outdated_pid:  # recorded first, so that the next run reports the restart even if this one is killed
+        OUTDATED.mkdir(exist_ok=True)
+        (OUTDATED / file.read_by).write_text(outdated_pid)
+    if file.path.is_relative_to(INSTALLED):
+        file.path.parent.mkdir(exist_ok=True)
+        file.path.parent.chmod(0o755)
+    with replacing(file.path) as out:
+        out.write(file.content)
+        os.fchown(out.fileno(), 0, _group_of(file))
+        os.fchmod(out.fileno(), file.mode)
+
+
+def _create_user() -> None:
+    _run("groupadd", "--system", "--force", USER)
+    _run("useradd", "--system", "--gid", USER, "--home-dir", str(DATA), "--shell", "/usr/sbin/nologin", USER)
+
+
+def _enable(services: list[str]) -> None:
+    _run("systemctl", "daemon-reload")
+    _run("systemctl", "enable", *services)
+
+
+def _start(service: str) -> None:
+    # After six failed starts, systemd would refuse this one, although the new bundle may be the repair.
+    with contextlib.suppress(Refused):
+        _run("systemctl", "reset-failed", service)
+    try:
+        _run("systemctl", "start", service)
+    except Refused:
+        raise Refused(f"{service} has failed to start: `journalctl -u {service}` shows why") from None
+
+
+def _main_pid(service: str) -> str:
+    """Return the process id of a service, or an empty string if the service is not running."""
+    pid = _run("systemctl", "show", "--property=MainPID", "--value", service)
+    return "" if pid == "0" else pid
+
+
+def _run(*command: str) -> str:
+    """Run a program of the system, and return its output. Raises Refused, OSError."""
+    # After `su` without a dash, root's PATH lacks the folder of useradd.
+    environment = {**os.environ, "PATH": f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"}
+    done = subprocess.run(
+        command, env=environment, umask=0o022, stdin=subprocess.DEVNULL, capture_output=True, text=True,
+        errors="replace",
+    )  # fmt: skip
+    if done.returncode:
+        raise Refused(f"`{' '.join(command)}` has failed: {' '.join(done.stderr.split())}")
+    return done.stdout.strip()

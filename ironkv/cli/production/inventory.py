@@ -1,0 +1,135 @@
+"""Inventory: the file `cluster.json`, which lists the machines of a cluster, and the tools' files next to it.
+
+The folder of `ironkv init` and /etc/ironkv on each machine both have these files, so a tool connects from
+either of them in the same way:
+
+    cluster.json   the inventory
+    ca.pem         the certificate authority
+    admin.secret   the password of the user `admin`
+    tools.env      the same connection as environment variables, for a shell
+    bin/redis-cli  runs the real redis-cli with that connection
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import os
+import re
+import shlex
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from ironkv import exit_status
+from ironkv.cli.failure import Refused
+
+INVENTORY: Final = "cluster.json"
+AUTHORITY: Final = "ca.pem"
+ADMIN: Final = "admin"
+ADMIN_SECRET: Final = "admin.secret"
+INSTALLED: Final = Path("/etc/ironkv")
+DATA: Final = Path("/var/lib/ironkv")
+"""Folder with the data directories, as in deploy/systemd/ironkv@.service."""
+
+_RESERVED: Final = ("archive", "proxy", "tools")
+"""Names that no node may have, because a node's unit reads /etc/ironkv/NAME.env."""
+_is_host_name = re.compile(r"(?=.{1,253}$)[a-z0-9][a-z0-9_-]{0,62}(\.[a-z0-9][a-z0-9_-]{0,62})*").fullmatch
+
+_TOOLS_ENV: Final = """\
+# Written by IronKV. Load this file into a shell with the command `.`, and the tools need no options.
+export IRONKV_ENDPOINTS={endpoints} IRONKV_CACERT={folder}/ca.pem
+export IRONKV_USER=admin IRONKV_PASSWORD="$(cat {folder}/admin.secret)"
+DATA={data}
+PATH={folder}/bin:$PATH
+"""
+_REDIS_CLI: Final = """\
+#!/bin/sh -e
+# Written by IronKV. Runs redis-cli as the user admin. Your own options, such as -h, override those below.
+REDISCLI_AUTH=${{IRONKV_PASSWORD:-$(cat {folder}/admin.secret)}}
+export REDISCLI_AUTH
+# Without this script's folder in the PATH, the next line finds the real redis-cli.
+PATH=$(printf '%s\\n' "$PATH" | tr : '\\n' | grep -vxF -e "${{0%/*}}" -e "${{0%/*}}/" | paste -s -d : -)
+exec redis-cli -h {host} -p {port} --tls --cacert {folder}/ca.pem --user "${{IRONKV_USER:-admin}}" "$@"
+"""
+
+
+class Inventory(NamedTuple):
+    """The machines of a cluster, and their ports."""
+
+    id: str
+    """Random id of the folder of `ironkv init`. Unlike the cluster's name, it stays the same in a restore."""
+    hosts: list[str]
+    """Host names or IP addresses of all machines."""
+    port: int
+    """Client port of the nodes."""
+    proxy_port: int
+    """Port on which a proxy waits during an outage. It fails fast on the next port."""
+    host: str = ""
+    """Machine that this copy of the inventory is for; empty in the folder of `ironkv init`."""
+
+    @classmethod
+    def parse(cls, content: bytes, source: object) -> Inventory:
+        """Parse an inventory. Raises Refused, whose message names `source`."""
+        try:
+            found = cls(**json.loads(content))
+            if [*map(type, found)] != [str, list, int, int, str] or found.host not in ("", *found.hosts):
+                raise ValueError("a field has a wrong value")
+            return found._replace(hosts=[*map(checked_host, found.hosts)])
+        except (ValueError, TypeError, AttributeError) as error:
+            raise Refused(
+                f"{source} is damaged, or was written by a newer version of IronKV: {error}",
+                exit_status.FATAL_ERROR,
+            ) from None
+
+    @classmethod
+    def read(cls, folder: Path) -> Inventory | None:
+        """Return the inventory of a folder, or None if the folder has none. Raises Refused, OSError."""
+        file = folder / INVENTORY
+        return cls.parse(file.read_bytes(), file) if file.exists() else None
+
+    def encode(self) -> bytes:
+        return f"{json.dumps(self._asdict(), indent=2)}\n".encode()
+
+    @property
+    def endpoints(self) -> str:
+        """Value for IRONKV_ENDPOINTS."""
+        return ",".join(address(host, self.port) for host in self.hosts)
+
+    def shell_files(self, folder: Path) -> dict[str, bytes]:
+        """Return the content of `tools.env` and `bin/redis-cli` for a folder. Neither contains a secret."""
+        quoted = shlex.quote(str(folder.absolute()))
+        environment = _TOOLS_ENV.format(endpoints=shlex.quote(self.endpoints), folder=quoted, data=DATA)
+        script = _REDIS_CLI.format(host=self.host or self.hosts[0], port=self.port, folder=quoted)
+        return {"tools.env": os.fsencode(environment), "bin/redis-cli": os.fsencode(script)}
+
+
+def checked_host(text: str) -> str:
+    """Return the usual spelling of a host name or an IP address. Raises ValueError."""
+    host = text.lower()
+    if "%" not in host and (":" in host or host.replace(".", "").isdigit()):
+        try:
+            return str(ipaddress.ip_address(host))
+        except ValueError:
+            pass
+    elif host in _RESERVED:
+        raise ValueError(f"a node cannot be called {host}: use the machine's full name or its IP address")
+    elif _is_host_name(host):
+        return host
+    raise ValueError("must be a host name or an IP address, without a user or a port")
+
+
+def node_id(host: str) -> str:
+    """Return the id of a machine's node: the host itself, unless that is too long or an IPv6 address."""
+    return f"ip-{host.replace(':', '-')}" if ":" in host else host[:64]
+
+
+def address(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def read_secret(file: Path) -> str:
+    """Return the password or secret in a file. Raises Refused, OSError."""
+    secret = file.read_bytes().strip()
+    if not re.fullmatch(rb"[!-~]{16,1024}", secret):
+        raise Refused(f"{file} must contain one word of at least 16 ASCII characters", exit_status.USAGE)
+    return secret.decode()

@@ -1,0 +1,106 @@
+"""Settings of a node in production: the operator's `settings.toml`, and what `ironkv init` adds to it."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from ironkv.cli.failure import WrongUsage
+from ironkv.cli.production.inventory import AUTHORITY, DATA, INSTALLED, node_id
+from ironkv.config.settings import ConfigError, Settings, validate
+from ironkv.config.validation import Layer, Tree, merge, nest, value_at
+
+OWN_SETTINGS: Final = "settings.toml"
+CERTIFICATE: Final = "node.pem"
+"""File with the node's certificate and its key. Being one file, the two are always replaced together."""
+
+USERS: Final = {
+    "admin": "~* &* +@all",
+    # RQ and BullMQ send CLIENT LIST.
+    "app": "~* &* +@all -@admin +client|list -flushall -flushdb",
+    "backup": "+ironkv|backup +ironkv|records +ironkv|entries +raft|status +shards|status +info",
+    # CONFIG GET would reveal `requirepass`.
+    "monitor": "+ping +info +raft|members +shards|status",
+}
+"""ACL rules of the users with which a cluster begins."""
+SECRETS: Final = ("cluster", "http", "default", *USERS)
+"""Names of the secrets: that of the cluster, the HTTP token, and the passwords of the users."""
+
+FIRST_SETTINGS: Final = """\
+# Your settings for all nodes. docs/reference/settings.md lists the others that you can add.
+# After a change, run `ironkv init` again, and install the new bundles.
+
+[cluster]
+name = "ironkv"
+port = 7001  # replication
+
+[server]
+bind = "* -::*"
+port = 7000  # clients and proxies
+
+[http]
+port = 8379  # metrics and the web console
+
+[limits]
+maxmemory = "1gb"
+maxmemory_policy = "noeviction"  # for a cache, use "allkeys-lru"
+
+[audit]
+file = "audit.log"  # administrative commands and failed logins, in the data directory
+"""
+"""Content of `settings.toml` in a new folder."""
+
+_NEEDED: Final = ("server.bind", "server.port", "cluster.port", "http.port", "limits.maxmemory")
+"""Settings whose defaults do not suit a machine that also runs a proxy and an application."""
+
+
+def node_settings(own: Tree, host: str, hosts: Sequence[str], secrets: Mapping[str, str]) -> Tree:
+    """Return all settings of the node on `host`, given the operator's `own`. Raises WrongUsage.
+
+    Every node lists all machines, and none has `join`. A node founds a cluster only with the votes of all
+    nodes that it lists, so a replaced machine cannot found a second cluster while another machine has data.
+    """
+    given = checked(own, OWN_SETTINGS)
+    for key in _NEEDED:
+        if value_at(own, tuple(key.split("."))) is None or not given.value(key):
+            raise WrongUsage(f"{OWN_SETTINGS} must set {key}, and not to 0")
+    port = given.server.port
+    ports = {"port": port, "cluster_port": given.cluster.port, "http_port": given.http.port}
+    # With only the hashes, a stolen settings file does not reveal the passwords.
+    users = [
+        f"{name} on #{hashlib.sha256(secrets[name].encode()).hexdigest()} {rules}\n"
+        for name, rules in USERS.items()
+    ]
+    fixed: dict[str, object] = {
+        "node.id": node_id(host),
+        "node.data_dir": str(DATA / node_id(host)),
+        "server.requirepass": secrets["default"],
+        "server.users": "".join(users),
+        "cluster.enabled": True,
+        "cluster.secret": secrets["cluster"],
+        "cluster.nodes": [{"id": node_id(each), "host": each, **ports} for each in hosts],
+        "tls.port": port,  # the same as the client port, which then accepts only TLS
+        "tls.cluster": True,
+        "tls.auth_clients": "no",  # clients log in with a password
+        "tls.cert_file": str(INSTALLED / CERTIFICATE),
+        "tls.key_file": str(INSTALLED / CERTIFICATE),
+        "tls.ca_cert_file": str(INSTALLED / AUTHORITY),
+        "http.tls": True,
+        "http.token": secrets["http"],
+    }
+    for key in (*fixed, "cluster.join", "cluster.secret_file"):
+        if value_at(own, tuple(key.split("."))) is not None:
+            raise WrongUsage(f"{OWN_SETTINGS} must not set {key}, which `ironkv init` decides")
+    tree = nest({"http.bind": "::" if ":" in host else "0.0.0.0"})
+    merge(tree, own)
+    merge(tree, nest(fixed))
+    return tree
+
+
+def checked(tree: Tree, source: str) -> Settings:
+    """Return the settings in `tree`. Raises WrongUsage, whose message names the file `source`."""
+    try:
+        return validate(tree, [Layer(tree, {}, source)])
+    except ConfigError as error:
+        raise WrongUsage("; ".join(str(error).splitlines())) from None

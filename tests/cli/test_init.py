@@ -1,0 +1,223 @@
+"""`ironkv init`: its folder and its bundles. tests/guides/test_production.py runs a cluster from them."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ironkv import exit_status
+from ironkv.cli.__main__ import main
+from ironkv.cli.online.connection_options import endpoints_from
+from ironkv.cli.parser import parse
+from ironkv.cli.production import bundle, credentials, init, inventory
+from ironkv.config import sources
+from ironkv.storage.directory import replacing
+from ironkv.system import tls
+
+pytestmark = pytest.mark.system  # certificates have the real time
+
+FOLDER = init.DEFAULT_FOLDER
+NODES = ("node1", "node2", "node3")
+
+
+@pytest.fixture(autouse=True)
+def empty_computer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.chdir(tmp_path)
+    for name in (*credentials.FROM_ENVIRONMENT["s3"], "IRONKV_USER", "IRONKV_ENDPOINTS"):
+        monkeypatch.delenv(name, raising=False)
+    umask = os.umask(0)
+    yield
+    os.umask(umask)
+
+
+def run(*words: str) -> int:
+    return main(["init", *words])
+
+
+def bundle_of(host: str) -> dict[str, bytes]:
+    with (FOLDER / f"{host}.tar").open("rb") as stream:
+        return bundle.unpack(stream)
+
+
+def settings_of(host: str) -> Any:
+    return tomllib.loads(bundle_of(host)[bundle.SETTINGS].decode())
+
+
+def members_of(host: str) -> list[str]:
+    return [node["host"] for node in settings_of(host)["cluster"]["nodes"]]
+
+
+def snapshot() -> dict[str, bytes]:
+    return {str(file.relative_to(FOLDER)): file.read_bytes() for file in FOLDER.rglob("*") if file.is_file()}
+
+
+def test_secrets_stay_where_they_are_needed(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(*NODES) == 0
+    assert not [path for path in (FOLDER, *FOLDER.rglob("*")) if path.stat().st_mode & 0o077]
+    files = snapshot()
+    printed = capsys.readouterr().out
+    assert "There is no --archive" in printed
+    assert not [
+        name for name in files if name.endswith(".secret") and files[name].decode().strip() in printed
+    ]
+    for name in ("ca.key", "app.secret", "backup.secret", "monitor.secret"):
+        assert files[name].strip() not in files["node1.tar"]
+    assert files["node1.tar"].count(b"BEGIN PRIVATE KEY") == 1
+
+
+def test_key_in_the_operators_own_ca_file_stays_out_of_the_bundles() -> None:
+    run(*NODES)
+    key = (FOLDER / "ca.key").read_bytes()
+    (FOLDER / "ca.pem").write_bytes(key + (FOLDER / "ca.pem").read_bytes())
+    assert run() == 0
+    assert [name for name, content in snapshot().items() if key in content] in (
+        ["ca.key", "ca.pem"],
+        ["ca.pem", "ca.key"],
+    )
+
+
+@pytest.mark.parametrize(
+    "host", ["node1", "DB-1.Example.com", "10.0.0.1", "fd00:0::1", f"{'a' * 60}.example.com"]
+)
+def test_bundle_has_valid_settings_and_a_certificate_for_its_host(host: str) -> None:
+    assert run(host, "node2", "node3") == 0
+    host = inventory.checked_host(host)
+    for name, content in bundle_of(host).items():
+        Path(name).write_bytes(content)
+    settings = sources.load([bundle.SETTINGS], {})
+    assert settings.cluster.nodes[0].id == settings.node.id
+    assert tls.peer_rejection(tls.Files("node.pem", "node.pem", "ca.pem"), host) is None
+
+
+def test_second_run_renews_only_the_certificates() -> None:
+    run(*NODES, "--name=shop", "--maxmemory=6gb", "--proxy-port=6390")
+    with (FOLDER / "settings.toml").open("a") as file:
+        file.write("\n[raft]\npriority = 1  # my own\n")
+    before = snapshot()
+    old = bundle_of("node1")
+    assert run() == 0
+    assert {name for name, content in snapshot().items() if content != before[name]} == {
+        f"{node}.tar" for node in NODES
+    }
+    assert {name for name, content in bundle_of("node1").items() if content != old[name]} == {
+        "node.pem",
+        "node.toml",
+    }
+    assert settings_of("node1")["raft"] == {"priority": 1}
+    assert settings_of("node1")["limits"]["maxmemory"] == "6gb"
+
+
+def test_no_bundle_of_a_larger_cluster_lists_only_its_own_machine() -> None:
+    run("node1")
+    run("node2", "node3")
+    assert members_of("node1") == [*NODES]
+    run("node1")  # as somebody might do to replace that machine
+    assert members_of("node1") == [*NODES]
+    assert run("--remove=node2", "--remove=node3") == exit_status.USAGE
+    assert run("a", "b", *(f"--remove={node}" for node in NODES)) == exit_status.USAGE
+    assert run("node4", "--remove=node2") == 0
+    assert members_of("node1") == ["node1", "node3", "node4"]
+    assert not (FOLDER / "node2.tar").exists()
+
+
+def test_archive_credentials(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "of the $nodes")
+    run(*NODES, "--archive=s3://backups/shop")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "the operator's own")
+    run()
+    assert bundle_of("node1")[bundle.CREDENTIALS] == b"AWS_SECRET_ACCESS_KEY='of the $nodes'\n"
+    Path("file").write_text('# rotated\nexport AWS_ACCESS_KEY_ID="new"\n')
+    run("--archive-credentials=file")
+    assert bundle_of("node1")[bundle.CREDENTIALS] == b"AWS_ACCESS_KEY_ID='new'\n"
+    for line in ("LD_PRELOAD=hidden", "hidden", "AWS_SESSION_TOKEN=hidden"):
+        Path("file").write_text(line)
+        assert run("--archive-credentials=file") == exit_status.USAGE
+    printed = "".join(capsys.readouterr())
+    assert "$nodes" not in printed
+    assert "hidden" not in printed
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["root@node4"], ["node4:7000"], ["../node4"], ["10.0.0.256"], ["proxy"], ["--maxmemory=lots"],
+        ["--maxmemory=0"], ["--name=a b"], ["--archive=file:///backups"], ["--proxy-port=6999"],
+        ["--remove=node9"],
+    ],
+)  # fmt: skip
+def test_bad_argument_changes_nothing(words: list[str]) -> None:
+    run(*NODES)
+    before = snapshot()
+    assert run(*words) == exit_status.USAGE
+    assert snapshot() == before
+
+
+@pytest.mark.parametrize("text", ["[tls]\ncluster = false", "[raft]\nheartbeet_ms = 1", "[raft"])
+def test_bad_setting_is_refused(text: str, capsys: pytest.CaptureFixture[str]) -> None:
+    run(*NODES)
+    with (FOLDER / "settings.toml").open("a") as file:
+        file.write(text)
+    assert run() == exit_status.USAGE
+    assert "settings.toml" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("name", ["app.secret", "ca.key", "settings.toml"])
+def test_lost_file_is_not_replaced_silently(name: str) -> None:
+    run(*NODES)
+    (FOLDER / name).unlink()
+    assert run() == exit_status.NO_INPUT
+
+
+def test_foreign_folder_is_left_alone() -> None:
+    FOLDER.mkdir()
+    (FOLDER / "ca.key").write_text("mine")
+    assert run(*NODES) == exit_status.FAILED
+    assert snapshot() == {"ca.key": b"mine"}
+
+
+@pytest.mark.extended
+def test_interrupted_run_is_completed_by_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+    writes_left = 0
+
+    def interrupted(file: Path) -> Any:
+        nonlocal writes_left
+        writes_left -= 1
+        if writes_left == -1:
+            raise KeyboardInterrupt
+        return replacing(file)
+
+    monkeypatch.setattr(init, "replacing", interrupted)
+    for writes in range(100):
+        writes_left = writes
+        if run(*NODES) == 0:
+            break
+        earlier = [settings_of(file.stem) for file in FOLDER.glob("*.tar")]
+        assert run(*NODES) == 0
+        assert all(each["cluster"] == settings_of("node3")["cluster"] for each in earlier)
+        assert bundle_of("node3")["ca.pem"] == (FOLDER / "ca.pem").read_bytes()
+        shutil.rmtree(FOLDER)
+    assert 15 < writes < 99
+
+
+def test_tools_connect_from_the_folder(monkeypatch: pytest.MonkeyPatch) -> None:
+    run(*NODES)
+    monkeypatch.setenv("REDISCLI_AUTH", "of the old Redis")
+    found = endpoints_from(parse(["status", f"--dir={FOLDER}"]))
+    assert [(each.host, each.port) for each in found] == [(node, 7000) for node in NODES]
+    assert (found[0].user, found[0].password) == ("admin", (FOLDER / "admin.secret").read_text().strip())
+    assert found[0].context is not None
+    (other, *_) = endpoints_from(parse(["status", f"--dir={FOLDER}", "--user=monitor", "-a", "its own"]))
+    assert (other.user, other.password) == ("monitor", "its own")
+
+
+def test_other_commands_do_not_load_cryptography() -> None:
+    code = "import sys, ironkv.cli.parser as p; p.build_parser(); sys.exit('cryptography' in sys.modules)"
+    subprocess.run([sys.executable, "-c", code], check=True)

@@ -1,0 +1,88 @@
+"""`ironkv install` on one machine: what it refuses, and what a second run does."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.guides.installation import link_to_checkout
+from tests.guides.machines import Machines, machines
+
+pytestmark = [pytest.mark.system, pytest.mark.slow]
+
+IRONKV = "/opt/ironkv/bin/ironkv"
+INSTALL = f"{IRONKV} install ironkv-production/node1.tar"
+STATE = "id ironkv || true; find /etc/ironkv /etc/systemd/system /var/lib -printf '%p %m %g %T@\\n' || true"
+
+
+@pytest.fixture
+def network() -> Iterator[Machines]:
+    """Provide node1 with IronKV's package and the folder of `ironkv init`. The other machines never start."""
+    with (
+        tempfile.TemporaryDirectory(dir="/var/tmp") as folder,
+        machines(Path(folder), ["node1", "node2"]) as running,
+    ):
+        link_to_checkout(running, running.shared / "installed")
+        running.run("node1", f"cp -aT {running.shared}/installed /opt/ironkv && chmod 755 /opt/ironkv")
+        running.run("node1", f"{IRONKV} init node1 node2 node3 --maxmemory 64mb")
+        yield running
+
+
+def assert_refused(network: Machines, commands: str, reason: str) -> None:
+    before = network.run("node1", STATE)
+    status, output = network.attempt("node1", commands)
+    assert status != 0
+    assert reason in output
+    assert network.run("node1", STATE) == before
+
+
+def test_nothing_changes_before_all_checks_have_passed(network: Machines) -> None:
+    before = network.run("node1", STATE)
+    assert "would start ironkv@node1" in network.run("node1", f"{INSTALL} --dry-run")
+    assert network.run("node1", STATE) == before
+
+    from_pipe = f"ironkv-production/node1.tar | {IRONKV} install -"
+    other = f"{IRONKV} init node1 node2 --dir other"
+    listener = "/usr/bin/python3 -m http.server 7001 >/dev/null 2>&1 & trap 'kill $!' EXIT"
+    for commands, reason in [
+        (f"head -c 3000 {from_pipe}", "not a complete bundle"),
+        (f"sed s/noeviction/noevictian/ {from_pipe}", "a checksum is wrong"),
+        (INSTALL.replace("node1", "node2"), "not an address of this machine"),
+        (f"{other} --maxmemory 100000gb && {IRONKV} install other/node1.tar", "too little for a maxmemory"),
+        (f"{listener}\nuntil ss -ltn | grep -q :7001; do sleep 0.1; done\n{INSTALL}", "needs port 7001"),
+        (f"chmod 700 /opt/ironkv\ntrap 'chmod 755 /opt/ironkv' EXIT\n{INSTALL}", "cannot run IronKV"),
+    ]:
+        assert_refused(network, commands, reason)
+
+    identity = """'{"node": "node1", "cluster": "shop"}' > /var/lib/ironkv/node1/identity"""
+    network.run("node1", f"mkdir -p /var/lib/ironkv/node1 && echo {identity}")
+    assert_refused(network, INSTALL, "has the data of node1 in the cluster shop")
+    network.run("node1", "install -D /dev/null /etc/ironkv/node1.toml")
+    assert_refused(network, INSTALL, "written by hand")
+
+
+def test_second_run_completes_the_first_and_keeps_what_is_not_its_own(network: Machines) -> None:
+    own = "/etc/ironkv/node1.env"
+    network.run("node1", f"mkdir /etc/ironkv && echo IRONKV_RAFT_PRIORITY=1 > {own}")
+    network.run("node1", "ln -s nowhere /etc/ironkv/generated")  # so the run fails halfway
+    assert network.attempt("node1", INSTALL)[0] != 0
+    network.run("node1", "test -e /etc/ironkv/node1.toml && rm /etc/ironkv/generated")
+    assert "start ironkv-proxy" in network.run("node1", f"umask 077\n{INSTALL}")
+
+    pids = network.run("node1", "cat /run/ironkv*.pid")
+    unchanged = json.loads(network.run("node1", f"{INSTALL} --json 2>/dev/null"))
+    assert unchanged == {"written": [], "needs_restart": []}
+    changed = network.run("node1", f"{IRONKV} init --maxmemory 65mb --proxy-port 6390 >/dev/null\n{INSTALL}")
+    assert "ironkv@node1 still runs with its old settings" in changed
+    assert "ironkv-proxy still runs with its old settings" in changed
+    assert network.run("node1", "cat /run/ironkv*.pid") == pids
+    assert network.run("node1", f"cat {own}") == "IRONKV_RAFT_PRIORITY=1\n"
+
+    network.run("node1", f"systemctl stop ironkv@node1\n{IRONKV} init node1 node2 --dir other")
+    assert_refused(network, f"{IRONKV} install other/node1.tar", "belongs to another cluster")
+    assert_refused(network, f"{INSTALL.replace('node1', 'node2')} --behind-nat", "this machine is node1")
+    assert "ironkv@node1 still runs" not in network.run("node1", INSTALL)
