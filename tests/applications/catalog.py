@@ -63,13 +63,20 @@ def code_of(page: str, heading: str) -> list[str]:
     return re.findall(r"^```\w+\n(.*?)^```", section_of(page, heading), re.MULTILINE | re.DOTALL)
 
 
-_OF_DJANGO: Final = code_of("django.md", "Cache and sessions") + code_of("django.md", "Locks and rate limits")
+def _django_settings() -> str:
+    """Return the settings of django.md with whole URLs, which `ledger` points at one database."""
+    code = re.sub(r'f"\{(\w+)\}/\d"', r"\1", code_of("django.md", "Settings")[0])
+    return re.sub(r"redis://127.0.0.1:\d+", r"\g<0>/0", code)
+
+
+DJANGO_SETTINGS: Final = _django_settings()
+_OF_DJANGO: Final = DJANGO_SETTINGS + code_of("django.md", "Locks and rate limits")[0]
 FROM_GUIDES: Final = {
     **{
         f"{name}-guide": each._replace(environment={"SETTINGS": code_of("celery.md", name)[0]})
         for name, each in IN_SUITE.items()
     },
-    "Django-guide": Application((sys.executable, "django_site.py"), (), {"SETTINGS": "".join(_OF_DJANGO)}),
+    "Django-guide": Application((sys.executable, "django_site.py"), (), {"SETTINGS": _OF_DJANGO}),
 }
 """Applications with the settings of docs/guides/celery.md and docs/guides/django.md."""
 ALL: Final = {

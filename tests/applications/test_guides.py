@@ -64,7 +64,7 @@ def test_a_job_survives_the_crash_of_its_worker(tmp_path: Path) -> None:
 
 def test_a_web_process_gets_an_exception_in_an_outage(tmp_path: Path) -> None:
     """The exception ends each producer. Celery's producer gets the additional settings for web processes."""
-    of_celery = {"SETTINGS": "".join(code_of("celery.md", "Celery")), "JOB_S": "0.01"}
+    of_celery = {"SETTINGS": "".join(code_of("celery.md", "Celery")[:2]), "JOB_S": "0.01", "WEB_PROCESS": "1"}
     applications = FROM_GUIDES | {"Celery-guide": FROM_GUIDES["Celery-guide"]._replace(environment=of_celery)}
     with (
         Cluster(parent=tmp_path) as cluster,

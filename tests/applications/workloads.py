@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from random import Random
 from typing import Final, NamedTuple
 
-from tests.applications.catalog import JOB_QUEUES, Application, code_of, section_of
+from tests.applications.catalog import DJANGO_SETTINGS, JOB_QUEUES, Application, code_of, section_of
 
 GUIDE: Final = "guide"
 DEFAULTS: Final = "defaults"
@@ -99,7 +99,11 @@ WORKLOADS: Final = {
     # The producer is a web process here, and a background process that waits for results in the next one.
     "Celery": Workload(
         _CELERY,
-        {"SETTINGS": _OF_CELERY_WORKERS, "PRODUCER_SETTINGS": _OF_CELERY_WORKERS + _OF_CELERY_IN_THE_WEB},
+        {
+            "SETTINGS": _OF_CELERY_WORKERS,
+            "PRODUCER_SETTINGS": _OF_CELERY_WORKERS + _OF_CELERY_IN_THE_WEB,
+            "WEB_PROCESS": "1",
+        },
         calls_per_s=5,
         in_hand=2,
     ),
@@ -124,7 +128,7 @@ WORKLOADS: Final = {
     "BullMQ": Workload(JOB_QUEUES["BullMQ"], {"SETTINGS": code_of("celery.md", "BullMQ")[0]}, calls_per_s=4),
     "Django": Workload(
         _SITE,
-        {"SETTINGS": code_of("django.md", "Cache and sessions")[0]},
+        {"SETTINGS": DJANGO_SETTINGS, "WEB_PROCESS": "1"},
         calls_per_s=8,
         kinds=("job", PLAIN),
         senders=200,

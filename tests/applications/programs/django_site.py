@@ -1,15 +1,13 @@
 """Django with the code of docs/guides/django.md: each job takes a lock, and counts in a session."""
 
-from importlib import import_module
-
 import django
 import ledger
 from django.conf import settings
+from django.contrib.sessions.backends.cache import SessionStore
 
-settings.configure(SECRET_KEY="x", **{name: ledger.SETTINGS[name] for name in ("CACHES", "SESSION_ENGINE")})
+settings.configure(SECRET_KEY="x", CACHES=ledger.SETTINGS["CACHES"])
 django.setup()
 
-SessionStore = import_module(settings.SESSION_ENGINE).SessionStore
 first = SessionStore()
 first["jobs"] = 0
 first.create()
