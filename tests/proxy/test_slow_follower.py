@@ -88,7 +88,7 @@ def test_a_client_keeps_two_links_if_all_followers_are_slow(proxy: VirtualProxy,
             end.resume_reading()
         cluster.advance(50)
         opened.append(len(proxy.ends))
-    assert len(set(opened[2:])) == 1
+    assert len(set(opened[4:])) == 1
     app.take()
     proxy.fail_over()
     proxy.client().ask("PUBLISH a after")

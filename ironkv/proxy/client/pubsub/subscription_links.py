@@ -69,7 +69,7 @@ LATE_S: Final = 0.05
 """Seconds for which a change waits for a follower's link after the leader's link has answered.
 
 If all followers are far away, a replacement would be just as late, and the client would never have two links.
-So each replacement doubles the time, until no link has been late for `LATE_MEMORY_S`.
+So the time doubles for each link to the same node that was late within the last `LATE_MEMORY_S` seconds.
 """
 LATE_MEMORY_S: Final = 60.0
 RETRY_FIRST_S: Final = 0.2
@@ -144,9 +144,8 @@ class SubscriptionLinks:
         self._held_bytes = 0
         self._late_since: float | None = None
         """Time at which a check first found that the present step waits only for followers."""
-        self._patience_s = LATE_S
-        """Seconds after which a late link is replaced."""
-        self._replaced_late_at = 0.0
+        self._late_at: list[tuple[str, float]] = []
+        """(Node, time) for each link that was recently dropped for being late."""
 
     @property
     def has_subscriptions(self) -> bool:
@@ -208,7 +207,7 @@ class SubscriptionLinks:
             link.hurry()
         if any(link.is_changing for link in links):
             if not all(link.is_changing for link in links):
-                self.check_later(self._patience_s / 2)
+                self.check_later(LATE_S / 2)
             return
         if self._subscribing:
             if links:  # otherwise wait until a node accepts a link
@@ -499,12 +498,11 @@ class SubscriptionLinks:
         if self._late_since is None:
             # The time begins only now. If the proxy itself has stalled, the answers may be in its sockets.
             self._late_since = now
-            if now - self._replaced_late_at > LATE_MEMORY_S:
-                self._patience_s = LATE_S
+            self._late_at = [(node, at) for node, at in self._late_at if now - at < LATE_MEMORY_S]
         for link in late:
-            if min(now - self._late_since, link.silent_s) >= self._patience_s:
-                self._patience_s = min(2 * self._patience_s, SILENT_S)
-                self._replaced_late_at = now
+            patience_s = LATE_S * 2 ** sum(node == link.node for node, _ in self._late_at)
+            if min(now - self._late_since, link.silent_s) >= patience_s:
+                self._late_at.append((link.node, now))
                 self._drop(link, "too slow")
 
     def _late_links(self) -> list[SubscriptionLink]:
