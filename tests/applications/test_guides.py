@@ -1,20 +1,27 @@
-"""What docs/guides/celery.md and django.md promise beyond a failover, which the campaign covers."""
+"""What the guides promise to applications beyond the faults that the campaign and the table cover."""
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import os
+import subprocess
 import time
 from collections.abc import Iterator, Mapping
 from functools import partial
 from pathlib import Path
+from typing import Any
 
+import dramatiq
 import pytest
 import redis
+from dramatiq.brokers.redis import RedisBroker
 
 from ironkv.testing import Cluster, Server, wait_for
 from tests.applications.campaign import wait_for_jobs
-from tests.applications.catalog import FROM_GUIDES, Application, code_of
+from tests.applications.catalog import FROM_GUIDES, JOB_QUEUES, PROGRAMS, Application, code_of
 from tests.applications.running import Running
+from tests.applications.workloads import OF_ASYNCIO, OF_DRAMATIQ
 from tests.programs import NODE
 
 pytestmark = [pytest.mark.system, pytest.mark.nightly]
@@ -77,3 +84,38 @@ def test_a_web_process_gets_an_exception_in_an_outage(tmp_path: Path) -> None:
         for each in running:
             wait_for(lambda each=each: each.is_broken, f"{each.name} gives up", 30)
             print(f"{each.name} has given up within {time.monotonic() - began:.0f} s")
+
+
+def test_the_requests_of_an_asyncio_process_wait_for_a_frozen_leader(tmp_path: Path) -> None:
+    """The default pool would raise an error for each request after the first 100."""
+
+    async def count_to_150(client: Any) -> list[int]:
+        async with client:
+            return sorted(await asyncio.gather(*(client.incr("n") for _ in range(150))))
+
+    with Cluster(parent=tmp_path) as cluster:
+        names: dict[str, Any] = {}
+        exec(OF_ASYNCIO.replace("redis://127.0.0.1:6379", cluster.proxy().url), names)
+        with redis.Redis(port=cluster.proxy().port, socket_timeout=None) as client:
+            client.set("n", 0)
+        cluster.wait_for_leader().pause()
+        assert asyncio.run(count_to_150(names["client"])) == [*range(1, 151)]
+
+
+def test_a_dramatiq_worker_starts_on_thousands_of_similar_delayed_jobs(tmp_path: Path) -> None:
+    """With its default prefetch, the worker would time out in its first fetch, and run none of them."""
+    count = 4_000
+    done = tmp_path / "done"
+    done.touch()
+    with Server(parent=tmp_path) as server:
+        broker = RedisBroker(url=server.url)
+        with contextlib.closing(broker.client.connection_pool):
+            for number in range(count):
+                message: Any = dramatiq.Message("default", "record", (number, "x" * 10_000), {}, {})
+                broker.enqueue(message, delay=1)
+        environment = {**os.environ, **OF_DRAMATIQ, "URL": server.url, "DONE": str(done)}
+        with subprocess.Popen(JOB_QUEUES["Dramatiq"].worker, cwd=PROGRAMS, env=environment) as worker:
+            try:
+                wait_for(lambda: len(set(done.read_text().split())) == count, "all jobs have run", 600, 1)
+            finally:
+                worker.terminate()

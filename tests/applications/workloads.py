@@ -73,12 +73,8 @@ from redis.retry import Retry
 worker = dict({_PATIENT})
 producer = dict({_IMPATIENT})
 """
-_OF_ASYNCIO: Final = f"""
-from redis.asyncio import Redis
-from redis.asyncio.retry import Retry
-from redis.backoff import NoBackoff
-client = Redis.from_url("redis://127.0.0.1:6379/0", {_IMPATIENT})
-"""
+(OF_ASYNCIO,) = code_of("proxy.md", "Use persistent connections")
+OF_DRAMATIQ: Final = dict(re.findall(r"(\w+)=(\d+)", code_of("celery.md", "Dramatiq")[0]))
 _OF_CELERY_WORKERS, _OF_CELERY_IN_THE_WEB = code_of("celery.md", "Celery")[:2]
 (_RQ_URL_OPTIONS,) = re.findall(r"rq worker --url '[^?']*(\?[^']*)'", section_of("celery.md", "RQ"))
 
@@ -123,7 +119,7 @@ WORKLOADS: Final = {
     ),
     # Eight threads need more than half a minute for the backlog, so the fault meets it.
     "Dramatiq": Workload(
-        _DRAMATIQ, {}, calls_per_s=2, job_s=1, fetch=16, in_hand=8, backlog=Order("job", 300, 100)
+        _DRAMATIQ, OF_DRAMATIQ, calls_per_s=2, job_s=1, fetch=16, in_hand=8, backlog=Order("job", 300, 100)
     ),
     "BullMQ": Workload(JOB_QUEUES["BullMQ"], {"SETTINGS": code_of("celery.md", "BullMQ")[0]}, calls_per_s=4),
     "Django": Workload(
@@ -137,7 +133,7 @@ WORKLOADS: Final = {
     ),
     "asyncio": Workload(
         Application((sys.executable, "asyncio_counters.py")),
-        {"SETTINGS": _OF_ASYNCIO},
+        {"SETTINGS": OF_ASYNCIO},
         calls_per_s=20,
         senders=1_000,
         fetch=0,

@@ -23,7 +23,7 @@ if sys.argv[1] == "producer":
     app.conf.broker_pool_limit = CALLERS
     app.conf.redis_socket_timeout = TIMEOUT_S
     app.conf.task_publish_retry = False  # a retry would hide the error
-task = app.task(name="carry_out")(protocol.carry_out)
+task = app.task(name="carry_out", ignore_result=False)(protocol.carry_out)
 callers = ThreadPoolExecutor(CALLERS)
 
 
