@@ -10,7 +10,7 @@ from typing import Final
 
 from bench.machine import ROOT
 
-PREVIOUS_COMMIT: Final = "606c761def4c50a412a247695dd30fb1012bd800"
+PREVIOUS_COMMIT: Final = "b618e44386464cfa72586661ca03a23c1d763376"
 """Commit of the previous minor version, which `tests/upgrade/__init__.py` names."""
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from ironkv import __version__
-from ironkv.state.tables.feature_level import LEVEL
+from ironkv.state.tables.feature_level import LEVEL, OLDEST_PEER
 from ironkv.version import find_commit
 from tests.programs import GIT
 from tests.upgrade import PREVIOUS_LEVEL, PREVIOUS_VERSION
@@ -72,3 +72,7 @@ def test_changelog_says_whether_the_feature_level_rises() -> None:
     changes = (ROOT / "CHANGELOG.md").read_text().partition(f"\n## {PREVIOUS_VERSION}")[0]
     verb = "raises" if LEVEL > PREVIOUS_LEVEL else "does not raise"
     assert f"This release {verb} the feature level" in changes or "\n## " not in changes
+
+
+def test_a_hold_keeps_the_level_of_the_previous_version() -> None:
+    assert OLDEST_PEER == PREVIOUS_LEVEL

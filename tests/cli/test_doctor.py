@@ -75,6 +75,13 @@ def wrong(nodes: list[NodeStatus]) -> list[Finding]:
     return [finding for finding in judged(nodes) if finding.is_problem]
 
 
+def test_a_held_feature_level_gets_a_reminder() -> None:
+    first, second, third = cluster()
+    holding = replace(second, info={**second.info, "raft_holds_feature_level": "1"})
+    (finding,) = [each for each in judged([first, holding, third]) if "level is held on node2" in each.text]
+    assert finding.level is Level.ADVICE
+
+
 def test_the_feature_level_of_a_loading_node_is_not_compared() -> None:
     nodes = cluster(raft_feature_level="1")
     nodes[1].info["loading"] = "1"

@@ -109,7 +109,7 @@ def test_clients_bound_to_one_node_see_no_errors(tmp_path: Path) -> None:
         assert (cluster.directory / "commands").read_text().splitlines() == [
             f"{node.id} {verb}"
             for node in sorted(cluster.nodes, key=lambda node: node is leader)
-            for verb in ("stop", "install", "start")
+            for verb in ("stop", "install", "IRONKV_CLUSTER_HOLD_FEATURE_LEVEL=true", "start")
         ]
         replies = [error for error in load.errors if isinstance(error, ErrorReply)]
         assert [error for error in replies if error.code != "LOADING"] == []

@@ -78,16 +78,17 @@ class UpgradedRun(CheckedRun):
         if self._options.no_upgrade:
             return
         deployment = self.deployment
-        if feature_level.LEVEL == PREVIOUS_LEVEL:  # otherwise, the previous version refuses the data
-            snapshots = deployment.count_archived_snapshots() + len(deployment.shards)
-            # The previous version must be able to read a snapshot that this one has put into the archive.
-            deployment.install_present_version(IRONKV_ARCHIVE_SNAPSHOT_EVERY_S="1")
-            self._change_version(UPGRADED, feature_level.LEVEL, applications)
-            wait_for(lambda: deployment.count_archived_snapshots() >= snapshots, "new snapshots", LIMIT_S, 1)
-            deployment.install_previous_version()
-            self._change_version(ROLLED_BACK, PREVIOUS_LEVEL, applications)
-            self._stage("the previous version verifies the archive")
-            deployment.offline_tool("archive", "verify", deployment.archive_url, "-q")
+        snapshots = deployment.count_archived_snapshots() + len(deployment.shards)
+        # The previous version must be able to read a snapshot that this one has put into the archive.
+        deployment.install_present_version(
+            IRONKV_ARCHIVE_SNAPSHOT_EVERY_S="1", IRONKV_CLUSTER_HOLD_FEATURE_LEVEL="true"
+        )
+        self._change_version(UPGRADED, PREVIOUS_LEVEL, applications)
+        wait_for(lambda: deployment.count_archived_snapshots() >= snapshots, "new snapshots", LIMIT_S, 1)
+        deployment.install_previous_version()
+        self._change_version(ROLLED_BACK, PREVIOUS_LEVEL, applications)
+        self._stage("the previous version verifies the archive")
+        deployment.offline_tool("archive", "verify", deployment.archive_url, "-q")
         deployment.install_present_version()
         self._change_version(UPGRADED, feature_level.LEVEL, applications)
 

@@ -7,6 +7,7 @@ import pytest
 from ironkv.errors import FatalError
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.tables import feature_level
 from ironkv.state.tables.feature_level import INITIAL
 from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.versions import NEW, OLD, as_version
@@ -152,3 +153,70 @@ def test_no_acl_rule_names_a_command_before_all_nodes_know_it(make_cluster: Make
     assert client.ask(f"ACL SETUSER ann {rule}") == [b"OK"]
     cluster.advance(500)
     assert len({slot_codec.digest_of_keyspace(node.keyspace) for node in cluster.nodes.values()}) == 1
+
+
+# -- holding the level
+
+
+def hold(cluster: Cluster, name: str, value: str) -> None:
+    assert cluster.nodes[name].client().ask(f"CONFIG SET cluster.hold_feature_level {value}") == [b"OK"]
+
+
+def holders(cluster: Cluster) -> list[str]:
+    reports = {name: node.client().ask("INFO raft")[0] for name, node in cluster.nodes.items()}
+    return [name for name, report in reports.items() if b"raft_holds_feature_level:1" in report]
+
+
+@pytest.fixture
+def held(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    """Return a cluster whose nodes are all upgraded, and in which only node3 holds the level."""
+    monkeypatch.setattr(feature_level, "OLDEST_PEER", OLD)
+    cluster = make_cluster().boot()
+    assert cluster.elect("node1").client().ask("SET a x") == [b"OK"]
+    upgrade(cluster, "node3")
+    hold(cluster, "node3", "yes")
+    upgrade(cluster, "node1", "node2")
+    return cluster
+
+
+@pytest.mark.parametrize("last_leader", ["node1", "node3"])
+def test_one_member_holds_the_level_whoever_leads(held: Cluster, last_leader: str) -> None:
+    for name in ("node2", "node3", last_leader):
+        leader = held.elect(name)
+        held.advance(1_000)
+        assert levels(held) == {OLD}
+        assert "set cluster.hold_feature_level to no on node3" in mark(leader)
+    assert holders(held) == ["node3"]
+    hold(held, "node3", "no")
+    held.advance(1_000)
+    assert levels(held) == {NEW}
+
+
+def test_the_level_stays_while_the_holding_member_is_down(held: Cluster) -> None:
+    held.crash("node3")
+    for name in ("node1", "node2"):
+        held.elect(name)
+        held.advance(1_000)
+        assert levels(held) == {OLD}
+
+
+def test_a_consent_does_not_outlive_a_restart(held: Cluster) -> None:
+    """Node2 has agreed, and returns with the previous version just as the hold ends."""
+    held.elect("node1")
+    held.advance(1_000)
+    held.crash("node2")
+    held.levels["node2"] = OLD
+    held.boot("node2")
+    hold(held, "node3", "no")
+    held.advance(1_000)
+    assert levels(held) == {OLD}
+
+
+def test_a_hold_stops_no_cluster_that_is_new_or_at_the_higher_level(make_cluster: Maker) -> None:
+    cluster = make_cluster()
+    cluster.levels = dict.fromkeys(cluster.names, NEW)
+    for node in cluster.boot().nodes.values():
+        node.settings.cluster.hold_feature_level = True
+    assert mark(cluster.elect("node1")) == "1"
+    assert mark(cluster.elect("node2")) == "2"
+    assert holders(cluster) == []

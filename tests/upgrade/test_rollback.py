@@ -12,25 +12,27 @@ from typing import Final
 
 import pytest
 
-from ironkv.admin.client.connection import Argument, Client, ErrorReply, Reply, info
+from ironkv.admin.client.connection import Argument, Client, ErrorReply, Reply
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.state.machine.receipts import WITHHELD
 from ironkv.state.tables import feature_level
-from ironkv.storage.directory import AHEAD_FILE
 from ironkv.testing import TIMEOUT, Cluster, Node, surroundings, wait_for
 from ironkv.testing.proxy import Proxy
 from ironkv.testing.workspace import Workspace
 from ironkv.version import full_version
 from tests.cluster.conftest import VERY_CALM
-from tests.long_run import containers
 from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_LEVEL, environment_of
-from tests.upgrade.test_rolling_upgrade import PREVIOUS, SETTINGS, has_one_digest, make_leader, versions
+from tests.upgrade.test_rolling_upgrade import (
+    PREVIOUS,
+    SETTINGS,
+    has_one_digest,
+    levels,
+    make_leader,
+    versions,
+)
 from tests.write_load import WriteLoad
 
-pytestmark = [
-    pytest.mark.nightly,
-    pytest.mark.skipif(feature_level.LEVEL > PREVIOUS_LEVEL, reason="this version raises the feature level"),
-]
+pytestmark = pytest.mark.nightly
 
 Environment = Mapping[str, str]
 
@@ -46,8 +48,9 @@ COLLECTIONS: Final = {
     "zset": ("ZADD", PAIRS, ["ZRANGE", 0, -1, "WITHSCORES"]),
 }
 """For each kind of collection: the command that adds elements, the elements, and a read of all of them."""
-CONTAINER_MB: Final = 256
-"""Its default `maxmemory` is 64 MB. Version 0.8.0 needs over 200 MB for so much data in frozen lists."""
+HOLD: Final = {"IRONKV_CLUSTER_HOLD_FEATURE_LEVEL": "true"}
+BURST: Final = 5_000
+"""Keys that expire together. Each entry frees only some, so all nodes must agree on how many."""
 
 
 @pytest.fixture
@@ -74,16 +77,6 @@ def save_all(cluster: Cluster) -> None:
                 client.call("SAVE")
 
 
-def status_succeeds(cluster: Cluster) -> bool:
-    """Run `ironkv status`, on which the guide's loop depends before and after each node."""
-    environment = {**surroundings(), "IRONKV_ENDPOINTS": ",".join(node.address for node in cluster.nodes)}
-    command = [sys.executable, "-m", "ironkv.cli", "status"]
-    return subprocess.run(command, env=environment, check=False).returncode == 0
-
-
-# -- there and back again
-
-
 def add_collections(client: Client, name: str) -> None:
     """Add collections of each kind. They share a slot, so each snapshot encodes the idle ones again."""
     for kind, (command, elements, _) in COLLECTIONS.items():
@@ -98,14 +91,20 @@ def contents(client: Client, name: str) -> list[Reply]:
     return run(client, reads)
 
 
-def idle_bytes(client: Client) -> int:
-    size = client.call("MEMORY", "USAGE", "{c}idle:zset")
-    assert isinstance(size, int)
-    return size
+def expire_a_burst(cluster: Cluster, client: Client) -> None:
+    """Let keys expire under writes. A change feed records which entry frees each, so the digests tell."""
+    run(client, [["SET", f"burst:{number}", "v", "PX", 1] for number in range(BURST)])
+
+    def is_freed() -> bool:
+        run(client, [["SET", f"lasting:{number}", "v", "EX", 1_000] for number in range(10)])
+        return client.call("XLEN", "{c}expired") == BURST
+
+    wait_for(is_freed, "the burst is freed")
+    run(client, [["XTRIM", "{c}expired", "MAXLEN", 0]])
 
 
 def log_withheld_replies(client: Client) -> None:
-    """Let the session store replies that this version withholds or shortens, and the previous one keeps."""
+    """Let the session store replies that are withheld or shortened."""
     secrets: list[list[Argument]] = [["CONFIG", "GET", "requirepass"], ["ACL", "GENPASS"]]
     write: list[Argument] = ["INCR", "beside-secrets"]
     run(client, [*secrets, write, ["MULTI"], *secrets, write, ["EXEC"]])
@@ -126,7 +125,7 @@ def install_after_a_snapshot(cluster: Cluster, node: Node, version: Environment,
 
 def test_rollback_loses_no_write_and_causes_no_error(tmp_path: Path, previous: Environment) -> None:
     """Proxies of both versions keep their sessions throughout, and each node leads after its restart."""
-    present = surroundings()
+    present = {**surroundings(), **HOLD}
     settings = {**SETTINGS, **VERY_CALM, "snapshot": {"trailing_log_entries": 10}}
     with ExitStack() as stack:
         cluster = stack.enter_context(Cluster(parent=tmp_path, settings=settings, environment=previous))
@@ -139,7 +138,8 @@ def test_rollback_loses_no_write_and_causes_no_error(tmp_path: Path, previous: E
         add_collections(old_client, "idle")
         add_collections(old_client, "moving")
         expected = contents(old_client, "idle")
-        old_bytes = idle_bytes(old_client)
+        feed = ["{c}expired", "PREFIX", "burst:", "MAXLEN", str(BURST), "EVENTS", "expired"]
+        old_client.call("CHANGEFEED", "CREATE", *feed)
         names = ["moving"]
 
         def use_as_leader(node: Node) -> None:
@@ -150,6 +150,7 @@ def test_rollback_loses_no_write_and_causes_no_error(tmp_path: Path, previous: E
             names.append(moved)
             for client in (old_client, new_client):
                 log_withheld_replies(client)
+            expire_a_burst(cluster, new_client)
 
         first, second, third = cluster.nodes
         make_leader(cluster, third)
@@ -165,8 +166,7 @@ def test_rollback_loses_no_write_and_causes_no_error(tmp_path: Path, previous: E
                 use_as_leader(third)
                 load.wait_acknowledged(100)
                 assert versions(cluster) == [reported] * 3
-                is_frozen = idle_bytes(old_client) < old_bytes / 2
-                assert is_frozen == (version is present)
+                assert levels(cluster) == {str(PREVIOUS_LEVEL)}
         assert load.errors == []
         wait_for(lambda: has_one_digest(cluster), "all nodes have the same digest")
         for node in cluster.nodes:
@@ -183,89 +183,17 @@ def test_rollback_loses_no_write_and_causes_no_error(tmp_path: Path, previous: E
             subprocess.run(verify, env=previous, cwd=tmp_path, check=True)
 
 
-def test_rollback_does_not_begin_while_a_node_is_ahead(tmp_path: Path) -> None:
-    """Version 0.8.0 ignores the file that protects such a node's writes, so the loop must not reach it."""
-    with Cluster(parent=tmp_path, settings=VERY_CALM) as cluster:
-        node = cluster.followers()[0]
-        node.stop()
-        (node.data_dir / AHEAD_FILE).write_text("this node has committed writes\n")
-        node.start()
-        assert node.exit_status(TIMEOUT) != 0
-        assert not status_succeeds(cluster)
-
-
-# -- a full container
-
-
-def fill_with_timelines(client: Client) -> int:
-    """Add lists until the leader refuses one, and return their number."""
-    count = 0
-    while True:
-        replies = client.pipeline([["RPUSH", f"timeline:{count + n}", *IDS] for n in range(50)])
-        refused = [reply for reply in replies if isinstance(reply, ErrorReply)]
-        if refused:
-            assert refused[0].code == "OOM"
-            return count + replies.index(refused[0])
-        count += len(replies)
-
-
-def data_fits(cluster: Cluster, node: Node, previous: Environment) -> bool:
-    """Take one follower back, and compare its memory with its limit as the guide says."""
-    node.stop()
-    node.environment = previous
-    node.start()
-    with cluster.connect_to_leader() as client:
-        leader = info(client.call("INFO"))
-
-    def has_caught_up() -> bool:
-        facts = node.facts()
-        applied = 0 if facts is None else int(facts.all.get("raft_applied_index", 0))
-        return applied >= int(leader["raft_commit_index"])
-
-    wait_for(lambda: node.process() is None or has_caught_up(), "the follower exits or catches up", 120)
-    if node.process() is None:
-        return False
-    with node.connect(TIMEOUT) as client:
-        return int(info(client.call("INFO", "memory"))["used_memory"]) < int(leader["maxmemory"])
-
-
-def test_first_follower_shows_whether_the_data_fits(tmp_path: Path, previous: Environment) -> None:
-    with ExitStack() as stack:
-        cluster = Cluster(parent=tmp_path, settings={**SETTINGS, **VERY_CALM})
-        try:
-            for node in cluster.nodes:
-                inside = stack.enter_context(containers.control_group(node.id, CONTAINER_MB))
-                node.command = (*inside, *node.command)
-        except containers.NoContainer as error:
-            cluster.close()
-            pytest.skip(str(error))
-        stack.enter_context(cluster)
-        leader = cluster.wait_for_leader()
-        first, second = cluster.followers(leader)
-        client = stack.enter_context(leader.connect(TIMEOUT))
-        count = fill_with_timelines(client)
-
-        # The old version is OOM-killed. The other nodes keep serving, and the follower can return.
-        assert not data_fits(cluster, first, previous)
-        assert client.call("LLEN", f"timeline:{count - 1}") == len(IDS)
-        install(cluster, first, surroundings())
-        wait_for(lambda: has_one_digest(cluster), "all nodes have the same digest")
-
-        # A third of the data fits into the container, but only a tenth fits below `maxmemory`.
-        for kept, fits in ((count // 3, False), (count // 10, True)):
-            run(client, [["DEL", *(f"timeline:{number}" for number in range(kept, count + 50))]])
-            cluster.wait_until_level()
-            save_all(cluster)  # otherwise the old version would load the deleted keys first
-            assert data_fits(cluster, first, previous) == fits
-            assert first.process() is not None
-            if not fits:
-                install(cluster, first, surroundings())
-
-        wait_for(lambda: status_succeeds(cluster), "the guide's loop continues", pause=1)
-        for node in (second, leader):
-            install(cluster, node, previous)
-        assert versions(cluster) == [PREVIOUS] * 3
-        with cluster.connect_to_leader() as client:
-            assert run(client, [["LLEN", f"timeline:{n}"] for n in range(kept)]) == [len(IDS)] * kept
-            assert client.call("RPUSH", "timeline:new", *IDS) == len(IDS)
-        wait_for(lambda: has_one_digest(cluster), "all nodes have the same digest")
+def test_the_level_rises_when_the_only_hold_is_released(tmp_path: Path, previous: Environment) -> None:
+    with Cluster(parent=tmp_path, settings={**SETTINGS, **VERY_CALM}, environment=previous) as cluster:
+        first, *others = cluster.nodes
+        install(cluster, first, {**surroundings(), **HOLD})
+        for node in others:
+            install(cluster, node, surroundings())
+        make_leader(cluster, others[0])
+        with WriteLoad.on(cluster.nodes) as load:
+            load.wait_acknowledged(1_000)
+            assert levels(cluster) == {str(PREVIOUS_LEVEL)}
+            with first.connect() as client:
+                assert client.call("CONFIG", "SET", "cluster.hold_feature_level", "no") == "OK"
+            wait_for(lambda: levels(cluster) == {str(feature_level.LEVEL)}, "the level rises")
+        assert load.errors == []

@@ -28,7 +28,7 @@ OF_ONE_NODE: Final = (
     "latency-*", "raft.heartbeat_ms", "tcp-keepalive",
     # These have checks of their own, or follow from another setting. Secrets must not be shown.
     "raft.election_timeout_ms", "cluster.secret", "cluster.allow_insecure", "requirepass", "cluster-enabled",
-    "cluster-node-timeout", "cluster-port", "databases",
+    "cluster-node-timeout", "cluster-port", "databases", "cluster.hold_feature_level",
 )  # fmt: skip
 """Patterns of the parameters that are not compared."""
 OF_ONE_SHARD: Final = ("maxmemory", "cluster.*", "server.on_follower_write")

@@ -39,6 +39,7 @@ The messages are:
                  (`features.memory.free_memory`).
         DISK_ALLOWANCE  applied, bytes   Bytes that may be logged after entry `applied` (`write_pacing`).
         CHOSEN   term                   An operator has named the leader of this term (`automatic_transfer`).
+        READY_FOR_LEVEL  level          The highest feature level that the sender agrees to (`feature_level`).
     from the leader (`rollbacks`)
         ROLLED_BACK                     The receiver has lost entries that it had acknowledged.
     from a leader that keeps stalling or has a full disk (`automatic_transfer`)
@@ -128,6 +129,7 @@ OFFER: Final = 32
 CHOSEN: Final = 33
 TRANSFERRED: Final = 34
 FREE_MEMORY: Final = 35
+READY_FOR_LEVEL: Final = 38
 ASK_LEADER: Final = 40
 LEADER: Final = 41
 COMMIT_WAIT: Final = 42

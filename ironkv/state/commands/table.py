@@ -400,10 +400,9 @@ class Command(Traits):
         """Check a write before it is logged. Raises CommandError."""
         needed = self.level(args) if callable(self.level) else self.level
         if needed > keyspace.feature_level:
-            older = ", ".join(keyspace.outdated_members)
             raise CommandError(
                 f"ERR this form of '{self.lower_name}' needs feature level {needed}, the cluster has "
-                f"{keyspace.feature_level}: {f'upgrade {older}' if older else 'retry in a moment'}"
+                f"{keyspace.feature_level}: {keyspace.level_remedy or 'retry in a moment'}"
             )
         if self.check is not None:
             self.check(args)

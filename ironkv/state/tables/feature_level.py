@@ -22,7 +22,7 @@ INITIAL: Final = 1
 OLDEST: Final = 4
 """The lowest level at which this version applies writes. Logs of version 0.6.0 may have this level."""
 OLDEST_PEER: Final = 5
-"""The level that every other node must support: the highest level of versions 0.6.0 to 0.8.0."""
+"""The highest level of the previous version. Every other node must support it, and a hold stops there."""
 BLOOM_FILTERS: Final = 5
 """Level that has added Bloom filters and their writes."""
 RECORDED_SWITCH: Final = 5

@@ -232,6 +232,10 @@ class Cluster:
         has_priorities = seed not in seeds.PLAIN and ranking.random() < 0.2
         self.priorities = {name: ranking.randrange(3) * has_priorities for name in self.names}
         """`raft.priority` during the storm. The checks after it need a leader that stays."""
+        holding = self.knobs.chance("level holder")
+        may_hold = self.upgrading and not self.changing and holding.random() < 0.5
+        self.level_holder = holding.choice(self.names) if may_hold else None
+        """Member that holds the feature level during the storm, once it is upgraded."""
         if has_priorities:
             self.knobs.constants.setdefault("replication.leadership.automatic_transfer.STABLE_MS", 1.0)
         may_index = (
@@ -345,6 +349,9 @@ class Cluster:
                 "join": join,
                 "allow_insecure": True,
                 "compare_every_s": int(self.comparing),
+                "hold_feature_level": (
+                    self.stormy and name == self.level_holder and computer.level == versions.NEW
+                ),
             },
             "raft": {
                 "heartbeat_ms": HEARTBEAT_MS,
@@ -759,6 +766,9 @@ class Cluster:
                 computer.start()
             else:
                 computer.process.settings.raft.priority = 0
+                computer.process.settings.cluster.hold_feature_level = False
+                level = computer.process.keyspace.feature_level
+                must(self.level_holder is None or level < versions.NEW, "the level has risen despite a hold")
             computer.resume()
         if self.changing:
             self.world.after(FILE_MS, self._start_by_file)

@@ -199,8 +199,8 @@ class RedisImporter(Feature, ReplyReceiver):
         if self.keyspace.feature_level < feature_level.LEVEL:
             # A member of an older version may not know a command of the stream, or apply it differently.
             self._trouble = ""
-            if older := ", ".join(self.keyspace.outdated_members):
-                self._trouble = f"the migration waits until all members run the same version: upgrade {older}"
+            if remedy := self.keyspace.level_remedy:
+                self._trouble = f"the migration waits until the upgrade is complete: {remedy}"
             return
         try:
             is_primary = self._follow_sentinels(state, now)
