@@ -51,6 +51,7 @@ from ironkv.features.hot_keys import HotKeys
 from ironkv.features.limits.client_memory import ClientMemory
 from ironkv.features.limits.rate_limits import RateLimits
 from ironkv.features.limits.timeouts import Timeouts
+from ironkv.features.memory.expired_first import PausedForExpiredKeys
 from ironkv.features.memory.memory import NodeMemory
 from ironkv.features.monitor import Monitors
 from ironkv.features.notifications import Notifications
@@ -103,6 +104,7 @@ GATES: Final = (
     AwaitingUsers,  # waits
     PublisherThrottle,  # waits
     PausedForSuccessor,  # waits; before the queue, which would refuse a command with MISCONF
+    PausedForExpiredKeys,  # waits; before the queue, which would refuse a command with OOM
     TransactionQueue,  # QUEUED
     WritesPaused,  # waits
     PausedForTransfer,  # waits

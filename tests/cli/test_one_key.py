@@ -18,12 +18,13 @@ from ironkv.errors import CommandError
 from ironkv.raft.messages import BATCH, Entry
 from ironkv.state.commands.table import WRITE, Args, every, find
 from ironkv.state.keyspace.slot_codec import encode_slot
-from ironkv.state.machine import entry_codec, state_machine
+from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import LEVEL
 from tests.cli.conftest import Builder, fill
 from tests.cli.test_verify import damage
 from tests.profiles import scaled
+from tests.purging import limit_purges
 from tests.rows.data import ALL_KEYS, NOW_MS, SMALL, Data, writes
 from tests.rows.requests import Requests
 from tests.versions import new_machine
@@ -73,7 +74,7 @@ def random_item(rng: Random, source: Iterator[Args]) -> object:
 
 @pytest.mark.parametrize("seed", range(scaled(20, in_ci=1)))
 def test_random_log_gives_the_same_keys(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state_machine, "PURGE_MAX", seed % 2)  # so that other keys delay a purge
+    limit_purges(monkeypatch, seed % 2)  # so that other keys delay a purge
     rng = Random(seed)
     source = random_writes(rng, seed)
     batches: list[list[Any]] = [[RAISE_LEVEL], [*writes(SMALL, 1)]]
@@ -86,7 +87,7 @@ def test_random_log_gives_the_same_keys(seed: int, monkeypatch: pytest.MonkeyPat
         for name, single in [*singles.items()]:
             try:
                 with monkeypatch.context() as patch:
-                    patch.setattr(state_machine, "PURGE_MAX", 1_000)
+                    limit_purges(patch, 1_000)
                     apply_to_key(single, entry, name)
             except NeedsAllKeys:
                 del singles[name]

@@ -22,7 +22,15 @@ from ironkv.replication.writes.batch import PREPARED, RUNNING, Batch
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.machine.items import Item, Later, NeedsState, Outcome, Prepared, Transaction, commands_of
+from ironkv.state.machine.items import (
+    Later,
+    NeedsState,
+    Outcome,
+    Prepared,
+    Transaction,
+    commands_of,
+    is_logged,
+)
 
 EFFECTS_PER_ENTRY: Final = 1 << 20
 """Bytes of effects and replies after which the remaining items of a batch wait for the next entry."""
@@ -122,7 +130,7 @@ class Preparation:
                     if outcome.is_void or size > EFFECTS_PER_ENTRY:
                         break
                     continue
-            elif type(item) is list or (isinstance(item, Item) and item.is_logged):
+            elif is_logged(item):
                 is_unchanged = False
                 if not self._run_writes(draft):
                     break

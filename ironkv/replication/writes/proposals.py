@@ -54,6 +54,7 @@ from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import Deferred, Effects, Item, KnownReply, NeedsState
 from ironkv.state.machine.receipts import Recorded, Recorder, receipts_of
 from ironkv.state.machine.state_machine import PURGE_MAX, StateMachine
+from ironkv.state.tables.feature_level import PROPORTIONAL_PURGE
 
 ENTRY_COMMANDS: Final = 4_096
 ENTRY_BYTES: Final = 1 << 20
@@ -214,6 +215,21 @@ class Proposals:
         self.count_bytes(owner, effects.size)
         batch.state = SEALED
 
+    def add_empty_entry(self, *, ahead: bool) -> None:
+        """Queue an entry without writes, which frees many expired keys, unless one is on its way already.
+
+        With `ahead`, the entry precedes the item that is being prepared, as with `add_ahead`.
+        """
+        if not ahead and any(batch.ticks and not batch.items for batch in self.unresolved()):
+            return
+        batch = Batch()
+        batch.ticks = True
+        batch.state = SEALED
+        if ahead:
+            self._ahead = batch
+        else:
+            self.closed.append(batch)
+
     def defer(self, owner: ReplyReceiver, item: Deferred) -> None:
         """Defer a reply until the owner's unacknowledged writes have been applied."""
         batch = owner.batch
@@ -299,17 +315,21 @@ class Proposals:
 
     @property
     def outpaces_expiry(self) -> bool:
-        """Whether the open batch may set more TTLs than the number of expired keys that one entry frees."""
-        return len(self.open_batch.items) > PURGE_MAX and not self.closed
+        """Whether the open batch may set more TTLs than the number of expired keys that its entry frees."""
+        return (
+            len(self.open_batch.items) > PURGE_MAX
+            and not self.closed
+            and self._keyspace.feature_level < PROPORTIONAL_PURGE
+        )
 
     # -- proposing
 
     def append_expiry_entries(self) -> None:
         """Seal the open batch, and queue empty entries after it whose only purpose is to free expired keys.
 
-        Applying an entry frees at most 1,000 expired keys (`PURGE_MAX`), but one large batch can set many
-        more TTLs, so expired keys could pile up. This method adds one empty entry for every 500 writes in the
-        batch, which is enough to free twice as many keys as the batch has writes.
+        Below the feature level `PROPORTIONAL_PURGE`, an entry frees at most 1,000 expired keys (`PURGE_MAX`),
+        but one large batch can set many more TTLs, so expired keys could pile up. This method adds one empty
+        entry for every 500 writes in the batch, which frees twice as many keys as the batch has writes.
         """
         count = 2 * len(self.open_batch.items) // PURGE_MAX
         self._seal()

@@ -370,6 +370,14 @@ class _ReadResult(Prepared):
         return self._reply
 
 
+def is_logged(item: object) -> bool:
+    """Return whether an item is a write that every replica applies, rather than a read or a database index.
+
+    The leader applies the items of its batch, which include reads, and a follower applies those of the entry.
+    """
+    return type(item) is list or (isinstance(item, Item) and item.is_logged)
+
+
 def commands_of(item: BatchItem) -> Sequence[Args | int]:
     """Return `Item.commands` for any item."""
     return item.commands() if isinstance(item, Item) else (item,)

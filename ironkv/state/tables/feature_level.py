@@ -31,7 +31,9 @@ ORDERED_BLOCKS: Final = 5
 """Level from which no entry of a stream gets into a block whose key is above its id."""
 EQUAL_AFTER_LOAD: Final = 5
 """Level from which HSET treats a hash that has lost all its deadlines like one that never had any."""
-LEVEL = 5
+PROPORTIONAL_PURGE: Final = 6
+"""Level from which the number of expired keys that an entry frees depends on the TTLs that the entry sets."""
+LEVEL = 6
 """The highest level that this version supports. docs/internals/recipes.md says when to raise it."""
 
 

@@ -297,6 +297,7 @@ def test_fields_that_are_purged_together_give_one_record(replica: Replica) -> No
 
 
 def test_trap_7_a_purge_ends_early_if_its_records_are_costly(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(change_recorder, "RECORD_NS", 0)
     monkeypatch.setattr(change_recorder, "PURGE_WORK_NS", 1_000_000)
     replica = Replica("CHANGEFEED CREATE feed PREFIX k MAXLEN 99 VALUES 9999 EVENTS expired")
     fields = " ".join(f"{n} v" for n in range(200))

@@ -6,7 +6,7 @@ import gc
 import logging
 import random
 import weakref
-from typing import Any
+from typing import Any, Final
 
 import pytest
 from hypothesis import given
@@ -18,10 +18,12 @@ from ironkv.raft.messages import Entry, EntryKind
 from ironkv.resp.replies import OK, encode
 from ironkv.state.commands.registry import WRITE_HANDLERS
 from ironkv.state.commands.table import find
+from ironkv.state.keyspace.observers import KeyPrefixes, Observer
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import Deferred, KnownReply
-from ironkv.state.machine.state_machine import PURGE_MAX, StateMachine
+from ironkv.state.machine.state_machine import PURGE_BEFORE_WRITES, PURGE_MAX, StateMachine
+from ironkv.state.tables.feature_level import LEVEL, PROPORTIONAL_PURGE
 from tests.state.keyspace.observing import observe
 from tests.versions import new_machine
 
@@ -158,6 +160,59 @@ def test_each_entry_purges_a_limited_number_of_expired_keys() -> None:
         machine.apply(entry(machine.applied + 1, stamp_ms))
         held.append(len(machine.keyspace.database(0)))
     assert held == [count - PURGE_MAX, 10, 0, 0]
+
+
+def freed_by(items: list[Any], level: int = LEVEL, *, is_watched: bool = False) -> int:
+    """Return how many of 2,000 expired keys an entry with these items frees."""
+    machine = new_machine()
+    keyspace = machine.keyspace
+    keyspace.feature_level = level
+    run(machine, 1, "SET a v EX 1000", "HSET h f 1 g 2", *[f"SET k{n} v PX 10" for n in range(2_000)])
+    if is_watched:  # as on a node with subscribers, where SET takes another path
+        keyspace.observers.add(Observer(), keys=KeyPrefixes({0: (b"",)}))
+    machine.run(machine.applied + 1, 10_000, items)
+    return keyspace.counters.expired
+
+
+SETS: Final = [b"SET a v PX 50".split() for _ in range(100)]
+
+
+@pytest.mark.parametrize("is_watched", [False, True])
+@pytest.mark.parametrize(
+    ("items", "ttls"),
+    [
+        ([b"SET a v".split()], 0),
+        ([b"PEXPIRE missing 50".split()], 0),
+        ([b"PEXPIRE a 50".split()], 1),
+        (SETS, 100),
+        ([[b"EXEC", 0, SETS]], 100),
+        ([[b"EFFECTS", SETS]], 100),
+        ([b"MSETEX 3 a 1 b 2 c 3 PX 50".split()], 3),
+        ([b"HPEXPIRE h 50 FIELDS 3 f g missing".split()], 2),
+        ([b"HSETEX new PX 50 FIELDS 2 f 1 g 2".split()], 2),
+    ],
+)
+def test_an_entry_purges_in_proportion_to_the_ttls_that_it_sets(
+    items: list[Any], ttls: int, is_watched: bool
+) -> None:
+    assert freed_by(items, is_watched=is_watched) == PURGE_BEFORE_WRITES + 2 * ttls
+
+
+def test_the_reads_in_the_batch_of_a_leader_do_not_change_the_purge() -> None:
+    """Followers find no item in this entry, or only the index of the database."""
+    assert freed_by([3, KnownReply(None)]) == freed_by([3]) == freed_by([]) == PURGE_MAX
+
+
+def test_every_entry_purges_alike_below_the_feature_level() -> None:
+    assert freed_by(SETS, PROPORTIONAL_PURGE - 1) == freed_by([], PROPORTIONAL_PURGE - 1) == PURGE_MAX
+
+
+def test_expired_keys_do_not_pile_up_without_empty_entries() -> None:
+    machine = new_machine()
+    for number in range(1, 10):
+        effects = [[b"SET", b"%d:%d" % (number, n), b"v", b"PX", b"1"] for n in range(1_500)]
+        machine.run(number, 2_000 * number, [[b"EFFECTS", effects]])
+        assert len(machine.keyspace.database(0)) == 1_500
 
 
 commands = st.sampled_from(

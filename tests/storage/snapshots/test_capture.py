@@ -18,6 +18,7 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.storage.snapshots.capture import Capture, mark_changed
+from tests.purging import limit_purges
 from tests.state.commands.compare import written_out
 from tests.state.commands.strategies import GROUPS, hash_fields
 from tests.state.commands.strategies.common import Args
@@ -171,7 +172,7 @@ def test_restored_replica_removes_the_same_fields(sequence: list[tuple[Args, int
     one = Replica()
     others = [Replica()]
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("ironkv.state.machine.state_machine.PURGE_MAX", maximum)
+        limit_purges(patch, maximum)
         for place, (words, after_ms) in enumerate(sequence):
             args = written_out(words, place)
             replies = [each.write(args, after_ms=after_ms) for each in (one, *others)]

@@ -28,7 +28,7 @@ from collections import deque
 from typing import Final
 
 from ironkv.modules.feeds.commands.change_feeds import FLUSH
-from ironkv.modules.feeds.commands.estimates import bound_of_work, cost_of_record, fields_of
+from ironkv.modules.feeds.commands.estimates import RECORD_NS, bound_of_work, cost_of_record, fields_of
 from ironkv.modules.feeds.state.change_feeds import FEEDS, NAME_MAX, ChangeFeed
 from ironkv.resp.keyspace_events import SIDE_EVENTS, UNANNOUNCED
 from ironkv.state.keyspace.keyspace import Database, Keyspace
@@ -133,7 +133,7 @@ class ChangeRecorder(Recorder, Observer):
         self.has_notes = False
         """Whether `end_item` must be called after the current item."""
         self._expiry_ns = 0
-        """Estimated work for the records of expired keys so far."""
+        """Estimated work for the records of expired keys in the current purge."""
         keyspace.observers.add(self, keys=KeyPrefixes(self._feeds.prefixes_by_database))
 
     # -- step 1: notes
@@ -182,9 +182,14 @@ class ChangeRecorder(Recorder, Observer):
         Records of a thousand large hashes would take seconds to make, in which the node sends no heartbeat.
         So this stops early once the estimated time reaches `PURGE_WORK_NS`, and the next entry continues. The
         whole call counts as one item, so a hash that loses many fields gets only one record.
+
+        After a script that has set 10,000 TTLs, that time would cover only half as many records, and expired
+        keys would pile up. So the time always suffices for `maximum` records of the smallest kind.
         """
+        limit_ns = max(PURGE_WORK_NS, maximum * RECORD_NS)
+        self._expiry_ns = 0
         notes_ns = 0
-        while maximum > 0 and self._expiry_ns + notes_ns < PURGE_WORK_NS:
+        while maximum > 0 and self._expiry_ns + notes_ns < limit_ns:
             step = min(maximum, PURGE_STEP)
             if self._keyspace.purge(step) < step:
                 break

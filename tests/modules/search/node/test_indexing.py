@@ -22,6 +22,7 @@ from ironkv.state.commands.table import find
 from tests.modules.search.node.requests import COUNT, CREATE, fill, further_indexes, info, pairs
 from tests.node.exceptions import PlantedMemoryError
 from tests.node.virtual import Client, Cluster, Maker
+from tests.purging import limit_purges
 
 
 @pytest.fixture
@@ -106,7 +107,7 @@ def test_a_query_leaves_many_expired_documents_to_the_slices(
     make_cluster: Maker, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If each query went through all of them, 200 clients would stop a leader for longer than an election."""
-    monkeypatch.setattr("ironkv.state.machine.state_machine.PURGE_MAX", 0)
+    limit_purges(monkeypatch, 0)
     monkeypatch.setattr(indexing, "BACKLOG_KEYS", 10)
     cluster = make_cluster(1).boot()
     client = cluster.elect().client()

@@ -1,0 +1,88 @@
+"""A full node frees its expired keys before it evicts a key or refuses a write."""
+
+from __future__ import annotations
+
+import pytest
+
+from ironkv.features.memory import headroom
+from tests.node.virtual import Cluster, VirtualNode
+from tests.purging import limit_purges
+
+VALUE = "v" * 1_000
+KEYS = 200
+
+
+@pytest.fixture
+def full(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> VirtualNode:
+    """Return a leader of whose keys half have just expired. Ticks alone would need seconds to free them."""
+    limit_purges(monkeypatch, 2)
+    leader = cluster.leader()
+    client = leader.client()
+    client.ask(*[f"SET lasting:{n} {VALUE}" for n in range(KEYS)])
+    client.ask(*[f"SET brief:{n} {VALUE} PX 1000" for n in range(KEYS)])
+    leader.driver.expires_actively = False
+    cluster.advance(2_500)
+    leader.driver.expires_actively = True
+    return leader
+
+
+def limit_to(leader: VirtualNode, share: float, policy: str = "noeviction") -> None:
+    size = int(share * leader.keyspace.settled_bytes())
+    leader.client().send(f"CONFIG SET maxmemory-policy {policy} maxmemory {size}")
+
+
+def lasting(leader: VirtualNode) -> object:
+    return leader.client().ask("EXISTS " + " ".join(f"lasting:{n}" for n in range(KEYS)))[0]
+
+
+@pytest.mark.parametrize(
+    "requests", [["SET a 1"], ["MULTI", "SET a 1", "EXEC"], ["EVAL return(redis.call('SET','a',1)) 0"]]
+)
+def test_a_write_waits_for_expired_keys(cluster: Cluster, full: VirtualNode, requests: list[str]) -> None:
+    limit_to(full, 0.6)
+    client = full.client()
+    client.send(*requests)
+    cluster.advance(500)
+    assert client.take()[-1] in (b"OK", [b"OK"])
+    assert not full.server.clients.gates
+
+
+def test_a_write_is_refused_once_no_expired_key_is_left(cluster: Cluster, full: VirtualNode) -> None:
+    limit_to(full, 0.4)
+    client = full.client()
+    client.send("SET a 1")
+    cluster.advance(500)
+    assert client.take()[0].startswith("-OOM")
+    assert len(full.keyspace.database(0)) == KEYS
+
+
+def test_no_key_is_evicted_while_expired_keys_wait(cluster: Cluster, full: VirtualNode) -> None:
+    limit_to(full, 0.6, "allkeys-random")
+    cluster.advance(1_000)
+    assert full.keyspace.settled_bytes() <= full.settings.limits.maxmemory
+    assert lasting(full) == KEYS
+
+
+@pytest.mark.parametrize("policy", ["noeviction", "allkeys-random"])
+def test_a_large_write_gets_the_memory_of_expired_keys(
+    cluster: Cluster, full: VirtualNode, monkeypatch: pytest.MonkeyPatch, policy: str
+) -> None:
+    monkeypatch.setattr(headroom, "MARGIN_MIN", 0)
+    limit_to(full, 1.1, policy)
+    client = full.client()
+    client.send("SETRANGE large 200000 x")
+    cluster.advance(500)
+    assert client.take() == [200_001]
+    assert lasting(full) == KEYS
+
+
+def test_the_writes_go_on_when_the_leader_changes(cluster: Cluster, full: VirtualNode) -> None:
+    cluster.automatic_disk = False
+    limit_to(full, 0.6)
+    assert full.server.clients.gates
+    cluster.automatic_disk = True
+    for node in cluster.nodes.values():
+        node.do(node.finish)
+    cluster.elect(cluster.followers()[0].id)
+    cluster.advance(200)
+    assert not full.server.clients.gates
