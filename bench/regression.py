@@ -25,7 +25,7 @@ from bench.driver import TIMEOUT_S, Driver, Request
 from bench.machine import ROOT
 from bench.ways import DIRECT, FOLLOWER, PROXY
 from ironkv import testing
-from ironkv.admin.client.connection import Client, info
+from ironkv.admin.client.connection import Argument, Client, ErrorReply, info
 from ironkv.testing import Cluster, Node, wait_for
 
 Costs: TypeAlias = Mapping[str, float]
@@ -85,6 +85,14 @@ DATA: Final = {
 """Data sets whose memory is measured together. A single one would be too small at `DATA_SCALE`."""
 DATA_SCALE: Final = 0.03
 """Share of the requests of each data set that is sent."""
+ROUND_OF_SETS: Final = "round of sorted sets"
+"""A workload that writes to `SETS` compressed collections in turn, on a node with `SMALL_NODE_MB` of memory.
+
+Unpacked, the sets take about 65 MB. A node that does not keep all of them unpacked misses at every write.
+"""
+SETS: Final = 500
+SET_MEMBERS: Final = 1_000
+SMALL_NODE_MB: Final = 512
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +142,7 @@ def measure(
     Returns None if no workload and no data is wanted. Ends this program if the commit is missing, a request
     fails, or a process crashes.
     """
-    if not any(map(is_wanted, (*WORKLOADS, *DATA))):
+    if not any(map(is_wanted, (*WORKLOADS, *DATA, ROUND_OF_SETS))):
         return None
     ratios = defaultdict(list)
     with tempfile.TemporaryDirectory(dir=parent) as directory:
@@ -184,6 +192,13 @@ def _rounds(parent: Path, environment: dict[str, str], seed: int, is_wanted: Cal
     if names := [*filter(is_wanted, DATA)]:
         with testing.Server(parent=parent, settings=SETTINGS, environment=environment) as node:
             yield from _data_rounds(node, names)
+    if is_wanted(ROUND_OF_SETS):
+        cluster = Cluster(1, parent=parent, settings=SETTINGS, environment=environment)
+        (small,) = cluster.nodes
+        # Unlike a container, this limit needs no privileges.
+        small.command = ("sh", "-c", f'ulimit -d {SMALL_NODE_MB << 10} && exec "$@"', "sh", *small.command)
+        with cluster:
+            yield from _rounds_of_sets(cluster.wait_for_leader())
 
 
 def _cpu_rounds(cluster: Cluster, names: Sequence[str], rng: Random) -> Iterator[Costs]:
@@ -241,6 +256,23 @@ def _data_rounds(node: Node, names: Sequence[str]) -> Iterator[Costs]:
             before = allocated
             allocated = _allocated_bytes(client)
             yield {"CPU time: snapshot": snapshot_us, f"memory: {name}": allocated - before}
+
+
+def _rounds_of_sets(node: Node) -> Iterator[Costs]:
+    server = _server(node)
+    members = [word for number in range(SET_MEMBERS) for word in (str(number), f"player:{number}")]
+    writes: list[list[Argument]] = [["ZINCRBY", f"board:{number}", 1, "player:1"] for number in range(SETS)]
+    with node.connect(TIMEOUT_S) as client:
+        for number in range(SETS):
+            client.call("ZADD", f"board:{number}", *members)
+        data_sets.purge(client)
+        client.pipeline(writes)
+        yield {}
+        for _ in range(ROUNDS):
+            began_us = _cpu_us_at_rest(server)
+            if any(isinstance(reply, ErrorReply) for reply in client.pipeline(writes)):
+                raise SystemExit(f"a write of the workload '{ROUND_OF_SETS}' has failed")
+            yield {f"CPU time: {ROUND_OF_SETS}": _cpu_us_at_rest(server) - began_us}
 
 
 def _allocated_bytes(client: Client) -> int:

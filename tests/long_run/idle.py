@@ -1,9 +1,9 @@
 """Thousands of idle collections, such as the timelines of a site's users, which are written at random.
 
-A node keeps such a collection compressed, or *frozen*, until a command thaws it. Thawed collections may take
-an eighth of the node's spare memory (`features.memory.thaw_budget`). Thawed, the collections of this file
-take about a fifth of a node's whole memory, so the nodes keep freezing some in order to thaw others. The
-collections must not be much larger than that, because version 0.8.0 holds most of them unpacked.
+A node keeps such a collection compressed, or *frozen*, until a command thaws it. On a full node, thawed
+collections may take an eighth of the spare memory (`features.memory.thaw_budget`). Thawed, the collections of
+this file take about a fifth of a node's whole memory, so a node whose cache has filled up keeps freezing some
+in order to thaw others.
 
 Each collection is a `ModelKey`, so the client knows the only correct reply to each write and each read.
 """

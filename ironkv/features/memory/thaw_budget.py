@@ -2,10 +2,14 @@
 
 A collection of some hundred elements is small while it is *frozen*, which means compressed. A command thaws
 the collection, which takes up to a millisecond and about ten times the memory (`state.types.packing`). So a
-node keeps collections thawed for as long as it can afford to: their budget is an eighth of the spare memory.
-For example, with 800 MB to spare, the collections that were thawed first are frozen again once all thawed
-collections take 100 MB. As the data grows, or a snapshot holds old values, the spare memory shrinks, and the
-budget with it. The other seven eighths are for snapshots and growing hash tables (decision 69).
+node keeps collections thawed for as long as it can afford to. If an application goes round more collections
+than the budget holds, every command must thaw its value, and takes a hundred times as long.
+
+The budget is the part of `maxmemory` that the data does not use, but at most half of the spare memory. On a
+node that is nearly full, it is an eighth of the spare memory. For example, with 800 MB to spare and a
+`maxmemory` of 500 MB, thawed collections may take 400 MB beside 50 MB of data, and 100 MB beside 450 MB. As
+the data grows, or a snapshot holds old values, the budget shrinks. The rest of the spare memory is for
+snapshots and growing hash tables (decision 69).
 
 The keyspace enforces the budget between any two commands. This file only sets it.
 """
@@ -23,7 +27,9 @@ if TYPE_CHECKING:
     from ironkv.replication.group import Group
 
 SPARE_SHARE: Final = 0.125
-"""Fraction of the spare memory that thawed collections may take."""
+"""Fraction of the spare memory that thawed collections may take, however full `maxmemory` is."""
+SPARE_SHARE_MAX: Final = 0.5
+"""Fraction of the spare memory that they may take while `maxmemory` has that much left."""
 FROZEN_AT_ONCE: Final = 4 << 20
 """Bytes of thawed collections that are frozen without a pause. That takes about 10 ms."""
 FROZEN_AT_ONCE_IF_SHORT: Final = 32 << 20
@@ -53,9 +59,12 @@ class ThawBudget:
         keyspace.settle()
         thawed = keyspace.thawed_bytes()
         free = machine_memory.until_full(process_memory.unused)
-        budget = int(SPARE_SHARE * (free + thawed))
+        spare = free + thawed
         # An operator who sets a low `maxmemory` expects a small process, even on a large machine.
-        budget = max(min(budget, self._limits.maxmemory or budget), THAWED_MIN)
+        maxmemory = self._limits.maxmemory or machine_memory.UNLIMITED
+        when_full = min(int(SPARE_SHARE * spare), maxmemory)
+        when_empty = min(int(SPARE_SHARE_MAX * spare), maxmemory - keyspace.size_bytes())
+        budget = max(when_full, when_empty, THAWED_MIN)
         # Freezing hundreds of megabytes at once would block the node, so the budget falls in steps.
         step = FROZEN_AT_ONCE_IF_SHORT if free < machine_memory.RESERVE else FROZEN_AT_ONCE
         keyspace.limit_thawed(max(budget, thawed - step))

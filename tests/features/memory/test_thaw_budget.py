@@ -60,10 +60,22 @@ def test_values_are_frozen_only_when_memory_is_short(
     assert structures(node.keyspace) == FEEDS
     set_free(monkeypatch, FEEDS * THAWED_BYTES)
     node.cluster.advance(1_100)
+    assert structures(node.keyspace) == FEEDS, "half of the spare memory"
+    node.client().ask(f"CONFIG SET maxmemory {node.keyspace.settled_bytes() + THAWED_BYTES}")
+    node.cluster.advance(1_100)
     assert 0 < node.keyspace.thawed_bytes() <= 2 * FEEDS * THAWED_BYTES // 8
     set_free(monkeypatch, -1 << 20)
     node.cluster.advance(1_100)
     assert not structures(node.keyspace)
+
+
+def test_the_budget_is_what_the_data_leaves_of_maxmemory(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    set_free(monkeypatch, FEEDS * THAWED_BYTES)
+    node.client().ask(f"CONFIG SET maxmemory {node.keyspace.settled_bytes() + 10 * THAWED_BYTES}")
+    node.cluster.advance(1_100)
+    assert structures(node.keyspace) == 10
 
 
 def test_the_budget_is_at_most_maxmemory(node: VirtualNode) -> None:
