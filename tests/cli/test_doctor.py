@@ -151,6 +151,7 @@ def test_healthy_cluster_has_no_findings() -> None:
         ({"host_clock_usec": str(10**9 + 60_000_000)}, Level.WARNING, "clocks", "60.0 s ahead"),
         ({"host_clock_usec": str(10**9 - 5_000_000)}, Level.WARNING, "clocks", "5.0 s behind"),
         ({"recent_rollbacks": "node2"}, Level.WARNING, "data directory", "node2 was found"),
+        ({"recent_unpacking_seconds": "40"}, Level.WARNING, "memory", "on unpacking compressed collections"),
         ({"recent_write_pacing_seconds": "40"}, Level.WARNING, "writes", "held back writes for 40"),
         ({"recent_publisher_throttle_seconds": "40"}, Level.WARNING, "publishers", "held back publishers"),
         (

@@ -21,6 +21,8 @@ BEHIND_S: Final = 10
 """Seconds by which a follower may be behind the leader."""
 WAITED_S: Final = 10
 """Seconds of deliberate throttling of writers or publishers, within ten minutes, that cause a warning."""
+UNPACKING_S: Final = 30
+"""Seconds of CPU time for unpacking collections, within ten minutes, that cause a warning."""
 STANDBY_LAG_S: Final = 30.0
 SLOW_COMMIT_US: Final = 250_000
 COMMITS_MIN: Final = 100
@@ -38,7 +40,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         else:
             checks = [
                 _membership, _replicas, _writes, _maxmemory, _storage, _progress, _followers, _standby,
-                _held_clients, _waits, _clients, _obstacles, _starts, _warm_up, _damage,
+                _held_clients, _waits, _clients, _obstacles, _starts, _warm_up, _damage, _unpacking,
             ]  # fmt: skip
         for check in checks:
             for finding in check(node):
@@ -172,6 +174,16 @@ def _maxmemory(node: NodeStatus) -> Iterator[Finding]:
             f"{node.id} has {size(used)} of data. As leader, it refuses writes once it reaches its "
             f"maxmemory of {size(limit)}. Delete keys, "
             f"or raise maxmemory{_everywhere(node)}",
+        )
+
+
+def _unpacking(node: NodeStatus) -> Iterator[Finding]:
+    if (spent_s := node.number("recent_unpacking_seconds")) >= UNPACKING_S:
+        yield warning(
+            "memory",
+            f"{node.id} has spent {duration(spent_s)} on unpacking compressed collections {RECENTLY}, which "
+            "makes commands on them slow. A node keeps the collections in use unpacked only if its memory "
+            f"allows. Add memory, and raise maxmemory{_everywhere(node)}",
         )
 
 

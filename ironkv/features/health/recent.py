@@ -138,6 +138,7 @@ class RecentPast(Feature):
             "rejected_connections": statistics.connections_rejected,
             "refused_writes": sum(statistics.errors[code] for code in REFUSAL_CODES),
             "replica_differences": self._comparison.differences,
+            "unpacking_seconds": int(self.keyspace.counters.unpacking_s),
         }
         stats = self.group.stats
         counts |= {f"{reason}_seconds": int(seconds) for reason, seconds in stats.waited_s.items()}

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final
 from ironkv.features.memory import machine_memory
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.types.packing import THAWED_MIN
+from ironkv.system import clock
 
 if TYPE_CHECKING:
     from ironkv.replication.group import Group
@@ -47,6 +48,7 @@ class ThawBudget:
         self._scheduler = group.scheduler
         self._measured_size = 0
         """Size of the process at the last measurement, or 0 if the next call of `follow` must measure."""
+        group.keyspace.time_unpacking_with(clock.cpu_s)
 
     def follow(self) -> None:
         """Call `fit` if the process has grown, or if the last call has left collections to freeze."""

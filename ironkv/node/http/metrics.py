@@ -359,6 +359,12 @@ def _keyspace(stats: Stats) -> Iterator[Metric]:
     )
     yield counter("expired_keys_total", "Keys deleted because their TTL ran out.", stats["expired"])
     yield counter("evicted_keys_total", "Keys evicted because of maxmemory.", stats["evicted"])
+    yield counter(
+        "unpacking_seconds_total",
+        "CPU time for unpacking compressed collections, and for compressing them again. If it keeps rising, "
+        "the collections in use do not fit into memory unpacked.",
+        stats["unpacking_s"],
+    )
 
 
 def _journal(stats: Stats) -> Iterator[Metric]:

@@ -66,6 +66,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "time_ahead_s": node.group.time.skew_ms / 1000,
         "expired": node.keyspace.counters.expired,
         "evicted": node.keyspace.counters.evicted,
+        "unpacking_s": node.keyspace.counters.unpacking_s,
         "journal": {**group.persistence.journal.view(), "loading": group.loading},
         "snapshot": _snapshot(node),
         "last_backup_s": node.features.last_backup.time_s,

@@ -23,6 +23,12 @@ class KeyspaceCounters(Struct):
     """Number of flushes and of calls of `Keyspace.sweep`. After each, the memory must be measured again."""
     swept: int = 0
     """Large values, and keys of flushed databases, that `Keyspace.sweep` has freed."""
+    unpacking_s: float = 0.0
+    """CPU time for thawing collections, and for freezing them again, if the keyspace has a `cpu_clock`."""
+    built_bytes: int = 0
+    """Memory of the structures that thawing has built."""
+    over_budget: int = 0
+    """Thawed collections that were frozen again, because they exceeded the budget."""
 
     def reset(self) -> None:
         """Reset the counters that INFO shows, for CONFIG RESETSTAT.
@@ -36,3 +42,4 @@ class KeyspaceCounters(Struct):
         self.hits = 0
         self.misses = 0
         self.swept = 0
+        self.unpacking_s = 0.0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from typing import Any
 
 import pytest
@@ -10,7 +11,9 @@ from ironkv.admin.client.connection import encode
 from ironkv.features.memory import headroom, machine_memory, thaw_budget
 from ironkv.server import admission
 from ironkv.state.commands.costs.model import work_to_thaw
+from ironkv.state.keyspace import draft
 from ironkv.state.machine import state_machine
+from ironkv.state.types.packing import PackedValue
 from tests.features.memory.test_counted_size import info
 from tests.node.virtual import Maker, VirtualNode
 from tests.state.types.test_freezing import fill
@@ -182,3 +185,78 @@ def test_a_pipeline_to_one_feed_gets_one_entry(node: VirtualNode, monkeypatch: p
     before = node.core.last_index
     node.client().ask(*["LPUSH k0 post", "RPOP k0"] * FEEDS)
     assert node.core.last_index - before == 1
+
+
+# -- requests that cannot be split
+
+ROUNDS = 5
+
+
+@pytest.fixture
+def slow_node(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> VirtualNode:
+    """Return a leader that needs 1 ms to unpack a feed, and allows a write 10 ms."""
+    unpacked = PackedValue.unpacked
+
+    def slowly(value: PackedValue) -> Any:
+        node.cluster.clock.ns += 1_000_000
+        return unpacked(value)
+
+    monkeypatch.setattr(draft, "THAWED_MIN", 0)
+    monkeypatch.setattr(PackedValue, "unpacked", slowly)
+    node.client().ask("CONFIG SET limits.max_write_work_ms 10")
+    return node
+
+
+def go_round(node: VirtualNode, way: str) -> Any:
+    """Pop from each feed in turn, several times. Return the reply."""
+    client = node.client()
+    if way == "script":
+        text = b"for i = 0, %d do redis.call('lpop', 'k' .. i %% %d) end" % (ROUNDS * FEEDS - 1, FEEDS)
+        client.raw(encode([b"EVAL", text, b"0"]))
+    else:
+        client.send("MULTI", *[f"LPOP k{number}" for number in range(FEEDS)] * ROUNDS, "EXEC")
+    node.cluster.advance(500)
+    return client.take()[-1]
+
+
+@pytest.mark.parametrize("way", ["transaction", "script"])
+@pytest.mark.parametrize("fitting", [2, FEEDS - 2])
+def test_a_request_that_keeps_unpacking_is_refused(slow_node: VirtualNode, way: str, fitting: int) -> None:
+    """Even if only a few feeds do not fit, a round over all of them always misses."""
+    client = slow_node.client()
+    client.ask(f"CONFIG SET maxmemory {fitting * THAWED_BYTES}")
+    slow_node.cluster.advance(1_100)
+    before = slow_node.core.last_index
+    assert "on unpacking compressed collections" in go_round(slow_node, way)
+    assert slow_node.core.last_index == before
+    assert slow_node.keyspace.counters.unpacking_s > 0.01
+
+
+@pytest.mark.parametrize("way", ["transaction", "script"])
+def test_a_node_with_free_memory_takes_any_time_to_unpack(slow_node: VirtualNode, way: str) -> None:
+    client = slow_node.client()
+    client.ask("MEMORY PURGE")
+    go_round(slow_node, way)
+    assert client.ask("LLEN k0") == [300 - ROUNDS]
+
+
+def test_idle_values_make_way_for_those_of_a_transaction(slow_node: VirtualNode) -> None:
+    client = slow_node.client()
+    client.ask(*(fill("RPUSH", f"idle{number}") for number in range(FEEDS)))
+    slow_node.cluster.advance(1_100)
+    client.ask("MEMORY PURGE", f"CONFIG SET maxmemory {(FEEDS + 1) * THAWED_BYTES}")
+    slow_node.cluster.advance(1_100)
+    client.ask(*(f"LINDEX idle{number} 0" for number in range(FEEDS)))
+    assert len(go_round(slow_node, "transaction")) == ROUNDS * FEEDS
+
+
+def test_a_transaction_whose_draft_outgrows_the_machine_gets_oom(
+    slow_node: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slow_node.client().ask("MEMORY PURGE")
+    counter = itertools.count(step=100 << 20)
+    monkeypatch.setattr(slow_node.features.memory, "process_bytes", lambda: next(counter))
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 500 << 20)
+    slow_node.cluster.advance(1_100)
+    assert "OOM command not allowed: a node has too little free memory" in go_round(slow_node, "transaction")
+    assert slow_node.client().ask("LLEN k0") == [300]
