@@ -17,7 +17,7 @@ from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.keyspace.size_count import DEADLINE_BYTES, SizeCount, value_bytes
 from ironkv.state.types.hashes import Hash
 from ironkv.state.types.lists import List
-from ironkv.state.types.packing import IMMUTABLE, frozen_bytes, small_bytes
+from ironkv.state.types.packing import IMMUTABLE, compressible_bytes, small_bytes
 from ironkv.state.types.sets import Set
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.values import Value
@@ -52,7 +52,7 @@ def _check_database(database: Database) -> None:
     count = database.size
     keys = 0
     listed = 0
-    thawed = 0
+    unpacked = 0
     size = DEADLINE_BYTES * sum(map(len, filter(None, database.deadlines)))
     for values in filter(None, database.values):
         for key, value in values.items():
@@ -70,18 +70,18 @@ def _check_database(database: Database) -> None:
                 size += count.unpacked[key]
             else:
                 size += value_bytes(value)
-                if key in count.thawed:
-                    assert count.thawed[key] == len(key) + value.size_bytes(), (
+                if key in count.compressible:
+                    assert count.compressible[key] == len(key) + value.size_bytes(), (
                         f"K6: {key!r} has changed unnoticed"
                     )
-                elif frozen_bytes(value):
+                elif compressible_bytes(value):
                     assert (database.index, key) in database.keyspace.unpacked, (
-                        f"K6: {key!r} will not be frozen"
+                        f"K6: {key!r} will not be compressed"
                     )
-            thawed += key in count.thawed and type(value) not in IMMUTABLE
+            unpacked += key in count.compressible and type(value) not in IMMUTABLE
     assert listed == len(count.opened) + len(count.unpacked), "K6: a key is listed twice, or does not exist"
-    assert thawed == len(count.thawed), "K6: a key counts as thawed, but has no structure"
-    assert count.thawed_bytes == sum(count.thawed.values()), "K6: wrong total of the thawed values"
+    assert unpacked == len(count.compressible), "K6: a key counts as unpacked, but has no structure"
+    assert count.unpacked_bytes == sum(count.compressible.values()), "K6: wrong total of the unpacked values"
     assert (count.keys, count.bytes) == (keys, size), f"K6: {count.keys, count.bytes} is not {keys, size}"
 
 
@@ -110,8 +110,8 @@ def count_again(database: Database) -> None:
         count.keys += len(values)
         count.bytes += sum(len(key) + value_bytes(value) for key, value in values.items())
         for key, value in values.items():
-            if frozen_bytes(value):
-                count.note_thawed(key, value)
+            if compressible_bytes(value):
+                count.note_unpacked(key, value)
 
 
 @contextmanager

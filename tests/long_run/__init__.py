@@ -36,7 +36,7 @@ Each run leaves its events, the logs and a plot in build/long-run, and after a v
     crowds         thousands of subscribers and blocked readers, and clients that connect for each request
     library        a process with a real library; `programs` has the code of these processes
     values         keys of all types, whose values follow from the number of their writes
-    idle           collections that the nodes keep freezing and thawing, and their client
+    idle           collections that the nodes keep compressing and unpacking, and their client
     clients        clients that check every reply for such keys, and the reader of the change feed
 
     operations     what the operator does during the month, and what goes wrong on the hosts

@@ -4,7 +4,7 @@ For each program, the median of the last quarter may exceed the 90th percentile 
 a tolerance. That percentile lies near the top of the cycle of snapshots, but ignores single peaks. A steady
 leak shows with six tenths of what it adds in a quarter. A leader has more connections than a follower, so
 only samples with the same role are compared. The exception is a node's memory. Its caches, such as the
-thawed collections, take minutes to fill, and a node may have one role only while they are full.
+unpacked collections, take minutes to fill, and a node may have one role only while they are full.
 
 A node keeps up to 64 MB of freed memory before it returns any to the system, so each slot move can raise its
 resident memory by a step. The resident memory may therefore grow by that much, but the allocated memory, in

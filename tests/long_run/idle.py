@@ -1,9 +1,9 @@
 """Thousands of idle collections, such as the timelines of a site's users, which are written at random.
 
-A node keeps such a collection compressed, or *frozen*, until a command thaws it. On a full node, thawed
-collections may take an eighth of the spare memory (`features.memory.thaw_budget`). Thawed, the collections of
-this file take about a fifth of a node's whole memory, so a node whose cache has filled up keeps freezing some
-in order to thaw others.
+A node keeps such a collection compressed until a command unpacks it. On a full node, unpacked collections may
+take an eighth of the spare memory (`features.memory.unpack_budget`). Unpacked, the collections of this file
+take about a fifth of a node's whole memory, so a node whose cache has filled up keeps compressing some in
+order to unpack others.
 
 Each collection is a `ModelKey`, so the client knows the only correct reply to each write and each read.
 """
@@ -22,7 +22,7 @@ from tests.long_run.values import Change, Hashes, Lists, ModelKey, Sets, SortedS
 
 OWNER: Final = "idle"
 COLLECTIONS_PER_MB: Final = 4
-"""Collections for each megabyte of a node's container. Thawed, one takes about 50 kB."""
+"""Collections for each megabyte of a node's container. Unpacked, one takes about 50 kB."""
 KINDS: Final = (Lists(), Sets(), SortedSets(), Hashes())
 WIDTHS: Final = (64, 128, 200, 300, 400, 450, 512, 600, 700, 900, 1024)
 """Numbers of elements. Every other write adds one, which takes some collections across a limit of packing."""
@@ -84,7 +84,7 @@ class IdleClient(CheckingClient):
                 time.sleep(0.05)
 
     def take_turn(self, key: ModelKey) -> None:
-        """Write some collections at random. No read precedes these writes, so they meet frozen values."""
+        """Write some collections at random. No read precedes these writes, so they meet compressed values."""
         chosen = self._chance.sample(self.keys, min(FAN_OUT, len(self.keys)))
         self.connections.switch()
         self._write_all([each for each in chosen if each.step_in_doubt is None and not each.is_spoiled])

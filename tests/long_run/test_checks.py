@@ -10,7 +10,7 @@ from xml.etree import ElementTree
 import pytest
 
 from ironkv.admin.client.connection import ErrorReply, ReplyReader
-from ironkv.features.memory.thaw_budget import SPARE_SHARE
+from ironkv.features.memory.unpack_budget import SPARE_SHARE
 from ironkv.modules.feeds.client import FeedInfo, FeedRecord
 from tests.long_run import growth, idle, plot
 from tests.long_run.clients import CheckingClient, Endpoint, FeedChecker, InDoubt
@@ -165,11 +165,11 @@ def test_smaller_machines_get_fewer_idle_collections(tmp_path: Path) -> None:
     assert store.ask(["DBSIZE"]) == len(store.client.keys) == idle.COLLECTIONS_PER_MB
 
 
-def test_the_idle_collections_exceed_the_budget_for_thawed_values(tmp_path: Path) -> None:
+def test_the_idle_collections_exceed_the_budget_for_unpacked_values(tmp_path: Path) -> None:
     memory_mb = len(idle.WIDTHS)  # one collection of each kind and width
     store = IdleStore(tmp_path, memory_mb)
     store.client.check_at_rest()
-    assert store.local.keyspace.thawed_bytes() > 1.25 * SPARE_SHARE * memory_mb * MB
+    assert store.local.keyspace.unpacked_bytes() > 1.25 * SPARE_SHARE * memory_mb * MB
 
 
 @pytest.mark.parametrize(

@@ -59,8 +59,8 @@ CLAIMING: Final = ("tests/features/blocking/test_claiming.py",)
 GARBAGE: Final = ("tests/state/keyspace/test_garbage.py",)
 PRESSURE: Final = ("tests/features/memory/test_pressure.py",)
 COUNTED_SIZE: Final = ("tests/features/memory/test_counted_size.py",)
-FREEZING: Final = ("tests/state/types/test_freezing.py",)
-THAW_BUDGET: Final = ("tests/features/memory/test_thaw_budget.py",)
+COMPRESSION: Final = ("tests/state/types/test_compression.py",)
+UNPACK_BUDGET: Final = ("tests/features/memory/test_unpack_budget.py",)
 SIZE_COUNT: Final = ("tests/state/keyspace/test_size_count.py",)
 DEFAULT_LIMIT: Final = ("tests/features/memory/test_default_limit.py",)
 UNDO_POINT: Final = ("tests/replication/test_undo_point.py",)
@@ -117,65 +117,65 @@ PLANTS: Final = (
     Plant(
         "size: an unpacked value counts in full",
         "state/keyspace/size_count.py",
-        "is_small and (was_thawed or (index, key) in waiting)",
+        "is_small and (was_compressible or (index, key) in waiting)",
         "False",
         COUNTED_SIZE,
     ),
     Plant(
-        "size: a thawed value counts in full",
+        "size: a unpacked value counts in full",
         "state/keyspace/size_count.py",
-        "frozen_bytes(value) or value.size_bytes()",
+        "compressible_bytes(value) or value.size_bytes()",
         "value.size_bytes()",
-        FREEZING,
+        COMPRESSION,
     ),
     Plant(
-        "a write freezes a value that it is changing",
+        "a write compresses a value that it is changing",
         "state/keyspace/database.py",
-        "if not self.keyspace.applying:  # one read may thaw",
-        "if True:  # one read may thaw",
-        FREEZING,
+        "if not self.keyspace.applying:  # one read may unpack",
+        "if True:  # one read may unpack",
+        COMPRESSION,
     ),
     Plant(
-        "thawed values exceed their budget within an entry",
+        "unpacked values exceed their budget within an entry",
         "state/keyspace/database.py",
-        "if self.keyspace.thawed_bytes() > self.keyspace.thawed_max:",
+        "if self.keyspace.unpacked_bytes() > self.keyspace.unpacked_budget:",
         "if False:",
-        FREEZING,
+        COMPRESSION,
     ),
     Plant(
-        "a replica skips the rest of a transaction if it cannot freeze a value",
+        "a replica skips the rest of a transaction if it cannot compress a value",
         "state/types/packing.py",
         "raise MemoryError(str(error)) from error",
         "raise",
-        FREEZING,
+        COMPRESSION,
     ),
     Plant(
-        "a draft changes the thawed value that it hands over",
+        "a draft changes the unpacked value that it hands over",
         "state/keyspace/draft.py",
-        "self.thaw(slot, key, value).fork()",
-        "self.thaw(slot, key, value)",
-        FREEZING,
+        "self.unpack_key(slot, key, value).fork()",
+        "self.unpack_key(slot, key, value)",
+        COMPRESSION,
     ),
     Plant(
-        "a draft hands over a thawed value that was replaced",
+        "a draft hands over a unpacked value that was replaced",
         "state/keyspace/draft.py",
-        "if below.values[slot].get(key) is frozen:",
+        "if below.values[slot].get(key) is compressed:",
         "if True:",
-        FREEZING,
+        COMPRESSION,
     ),
     Plant(
-        "a pipeline is not charged for thawing",
+        "a pipeline is not charged for unpacking",
         "server/admission.py",
-        "work[key] = work_to_thaw(value)",
+        "work[key] = work_to_unpack(value)",
         "work[key] = 0",
-        THAW_BUDGET,
+        UNPACK_BUDGET,
     ),
     Plant(
-        "thawed values do not give way in a replay",
+        "unpacked values do not give way in a replay",
         "features/memory/pressure.py",
-        "self._thaw_budget.follow()",
+        "self._unpack_budget.follow()",
         "pass",
-        THAW_BUDGET,
+        UNPACK_BUDGET,
     ),
     Plant(
         "size: a removed deadline still counts",

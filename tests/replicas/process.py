@@ -49,8 +49,11 @@ class Replica:
     def pack(self) -> None:
         keyspace = self.machine.keyspace
         keyspace.pack_oldest()
-        if hasattr(keyspace, "freeze_down_to"):  # this file also runs with the package of an earlier version
+        # This file also runs with the package of version 0.9.0, where the method has another name.
+        if hasattr(keyspace, "freeze_down_to"):
             keyspace.freeze_down_to(0)
+        else:
+            keyspace.compress_down_to(0)
 
     def package(self) -> str:
         return ironkv.__file__
@@ -127,7 +130,7 @@ class ReplicaProcess:
 
 
 def main() -> None:
-    vars(packing)["SMALL_ITEMS"] = 4  # so that the short collections of the tests are frozen, too
+    vars(packing)["SMALL_ITEMS"] = 4  # so that the short collections of the tests are compressed, too
     replica = Replica()
     output = sys.stdout.buffer
     pipe = sys.stdin.buffer.raw  # type: ignore[attr-defined]  # unbuffered: returns what there is

@@ -61,7 +61,7 @@ Values = dict[bytes, Value]
 def memory_of(values: Values) -> int:
     """Return the bytes of all objects in these keys. An object with several references counts once.
 
-    A frozen value counts with its uncompressed size, as it does against `maxmemory`.
+    A compressed value counts with its uncompressed size, as it does against `maxmemory`.
     """
     seen: dict[int, object] = {}
     waiting: list[object] = [*values, *values.values()]

@@ -82,7 +82,7 @@ ROOM = 30 * UNPACKED_BYTES
 
 
 def change_full_hashes(node: VirtualNode, monkeypatch: pytest.MonkeyPatch, way: str, write: str) -> int:
-    """Send `write` for each of some frozen hashes with 1,024 fields, and return how many it has changed."""
+    """Send `write` for each of some compressed hashes with 1,024 fields, and return how many changed."""
     client = node.client()
     client.ask("CONFIG SET limits.max_write_work_ms 0")
     fields = " ".join(f"f{number} 0" for number in range(ELEMENTS_MAX))
@@ -129,7 +129,7 @@ def test_values_that_are_packed_again_need_none(
 def test_strings_that_lose_their_compression_need_room(
     node: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A hash whose fields have TTLs is never frozen, so each of these grows from some bytes to 160 kB."""
+    """A hash whose fields have TTLs is never compressed, so each of these grows from some bytes to 160 kB."""
     monkeypatch.setattr(write_meter, "HELD_FREE", 0)
     client = node.client()
     client.ask("CONFIG SET limits.max_write_work_ms 0")

@@ -37,7 +37,7 @@ pytestmark = pytest.mark.nightly
 Environment = Mapping[str, str]
 
 IDS: Final = [str(10**17 + number) for number in range(300)]
-"""Enough elements for a collection to be frozen."""
+"""Enough elements for a collection to be compressed."""
 NAMES: Final = [f"name:{number}" for number in range(len(IDS))]
 PAIRS: Final = [word for pair in zip(IDS, NAMES, strict=True) for word in pair]
 COLLECTIONS: Final = {

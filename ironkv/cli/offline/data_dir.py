@@ -317,7 +317,7 @@ class OfflineNode(DataSource):
     def _machine_at(self, begin: Manifest | None) -> StateMachine:
         """Return a state machine without keys, positioned at the snapshot `begin`, or before entry 1."""
         machine = StateMachine()
-        machine.keyspace.thawed_max = replay_cache_bytes()
+        machine.keyspace.unpacked_budget = replay_cache_bytes()
         machine.membership = 0, self.first
         if begin is not None:
             machine.applied = begin.index

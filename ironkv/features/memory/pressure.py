@@ -23,7 +23,7 @@ from ironkv.features.memory.limit import HEADROOM, free_for_full_cache
 from ironkv.state.commands.admin.process_memory import process_memory
 
 if TYPE_CHECKING:
-    from ironkv.features.memory.thaw_budget import ThawBudget
+    from ironkv.features.memory.unpack_budget import UnpackBudget
     from ironkv.replication.group import Group
     from ironkv.state.keyspace.keyspace import Keyspace
 
@@ -36,8 +36,8 @@ HELD_MIN: Final = machine_memory.RESERVE
 class MemoryPressure:
     """The check that frees garbage immediately, and aborts a running snapshot, when memory runs short."""
 
-    def __init__(self, group: Group, is_cache: Callable[[], bool], thaw_budget: ThawBudget) -> None:
-        self._thaw_budget = thaw_budget
+    def __init__(self, group: Group, is_cache: Callable[[], bool], unpack_budget: UnpackBudget) -> None:
+        self._unpack_budget = unpack_budget
         self._limits = group.settings.limits
         self._is_cache = is_cache
         self._first_size = 0
@@ -68,7 +68,7 @@ class MemoryPressure:
 
     def check(self) -> None:
         """Release garbage and snapshots if memory is short. Call this only between entries."""
-        self._thaw_budget.follow()  # first, because freezing collections costs less than losing a snapshot
+        self._unpack_budget.follow()  # first, because compression costs less than losing a snapshot
         keyspace = self._keyspace
         if not keyspace.captures:
             self._first_size = 0

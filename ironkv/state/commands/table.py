@@ -360,7 +360,7 @@ class Command(Traits):
         on a full node. They change only state outside the keys, which stays small (`tables.size_limits`).
         """
         self.unpacks = names_keys and not _PACKED_CATEGORIES.isdisjoint(self.acl_categories)
-        """Whether it works on the elements of collections, and so may have to unpack or thaw them."""
+        """Whether it works on the elements of collections, and so may have to unpack them."""
         self.enlarges = self.takes_memory and self.unpacks
         """WRITE: whether it may make a collection too large to be packed (`costs.model.UNPACKED_BYTES`)."""
         self.key_bytes = next(

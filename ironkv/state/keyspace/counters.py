@@ -24,11 +24,11 @@ class KeyspaceCounters(Struct):
     swept: int = 0
     """Large values, and keys of flushed databases, that `Keyspace.sweep` has freed."""
     unpacking_s: float = 0.0
-    """CPU time for thawing collections, and for freezing them again, if the keyspace has a `cpu_clock`."""
+    """CPU time for unpacking compressed values and compressing them again, if there is a `cpu_clock`."""
     built_bytes: int = 0
-    """Memory of the structures that thawing has built."""
+    """Memory of the structures that unpacking has built."""
     over_budget: int = 0
-    """Thawed collections that were frozen again, because they exceeded the budget."""
+    """Unpacked collections that were compressed again, because they exceeded the budget."""
 
     def reset(self) -> None:
         """Reset the counters that INFO shows, for CONFIG RESETSTAT.

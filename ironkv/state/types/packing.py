@@ -10,9 +10,9 @@ A *small* value, of up to `SMALL_ITEMS` items and `SMALL_BYTES` bytes, is unpack
              the stored value directly. The key is queued to be packed again soon (`Keyspace.pack_later`).
     a read   gets an unpacked copy from a cache. Other reads share that copy, so it must not be changed.
 
-A larger value is also compressed, and is then called *frozen*. Unpacking it, or *thawing* it, takes up to a
-millisecond. So both reads and writes replace a frozen value by its structure, and the structure stays until
-the node needs the memory (`Keyspace.freeze_down_to`).
+A larger value is also *compressed*, and unpacking it takes up to a millisecond. So both reads and writes
+replace a compressed value by its structure, and the structure stays until the node needs the memory
+(`Keyspace.compress_down_to`).
 
 Invariants
     P1  whether a value is packed has no visible effect: replies, snapshots and digests are the same for both
@@ -21,8 +21,8 @@ Invariants
 
 A packed value is the MessagePack array [form, [item, …]]. `form` is a number for the type and encoding. The
 items are the strings and numbers that a snapshot stores for the value (`Structure.pieces`), except that the
-members of a small intset are numbers. A frozen value is `_FROZEN_HEAD`, followed by the compressed array of
-the items.
+members of a small intset are numbers. A compressed value is `_COMPRESSED_HEAD`, followed by the compressed
+array of the items.
 """
 
 from __future__ import annotations
@@ -42,21 +42,21 @@ from ironkv.state.types.values import Structure, Value
 from ironkv.state.types.zsets import SortedSet
 
 ELEMENTS_MAX: Final = 1024
-"""Maximum elements of a packed value. This bounds the time for which one command may have to thaw a value."""
+"""Maximum elements of a packed value. This bounds the time that one command may need to unpack a value."""
 BYTES_MAX: Final = 160 << 10
 """Maximum bytes of the strings in a packed value."""
 SMALL_ITEMS: Final = 128
-"""Items above which a packed value is frozen. A field of a hash is two items, as is a member with a score."""
+"""Items above which a packed value is compressed. A hash field is two items, as is a member with a score."""
 SMALL_BYTES: Final = 2048
-"""Bytes above which a packed value is frozen."""
+"""Bytes above which a packed value is compressed."""
 UNPACKED_MAX: Final = 1024
 """Maximum keys that stay unpacked after a write, so that further writes find their structures."""
-THAWED_MIN: Final = 8 << 20
-"""Bytes of structures that may stay thawed even on a full node, so that its busiest keys remain fast."""
+UNPACKED_BUDGET_MIN: Final = 8 << 20
+"""Bytes of structures that may stay unpacked even on a full node, so that its busiest keys remain fast."""
 UNPACKED_NAME_MAX: Final = 4096
 """Maximum bytes in the name of a key that stays unpacked."""
 PACKED_AT_ONCE: Final = 64
-"""Keys that are packed without a pause. That takes under 1 ms, or up to 30 ms if all must be frozen."""
+"""Keys that are packed without a pause. That takes under 1 ms, or up to 30 ms if all must be compressed."""
 COPIES_MAX: Final = 256
 """Maximum copies that are kept for reads."""
 
@@ -98,10 +98,10 @@ _SHORT_STRING: Final = 255
 """Maximum bytes of a MessagePack string whose header has two bytes."""
 _ARRAY_16: Final = 0xDC
 """First byte of a MessagePack array of 16 to 65,535 items. A shorter array has its length in that byte."""
-FROZEN: Final = 0xC1
-"""First byte of a frozen value. MessagePack never uses it."""
-_FROZEN_HEAD: Final = Struct(">BB3sII")
-"""`FROZEN`, the form, the first bytes of the array, the size without compression, and `List.known_size`.
+COMPRESSED: Final = 0xC1
+"""First byte of a compressed value. MessagePack never uses it."""
+_COMPRESSED_HEAD: Final = Struct(">BB3sII")
+"""`COMPRESSED`, the form, the first bytes of the array, the size without compression, and `List.known_size`.
 
 The form and the number of items are at the same positions as in a small value.
 """
@@ -124,17 +124,17 @@ class PackedValue(bytes):
         return _FORMS[self[1]].encoding
 
     @property
-    def is_frozen(self) -> bool:
-        return self[0] == FROZEN
+    def is_compressed(self) -> bool:
+        return self[0] == COMPRESSED
 
     def size_bytes(self) -> int:
         """Return the size without compression, so that it depends only on the lengths of the elements."""
-        size: int = _FROZEN_HEAD.unpack_from(self)[3] if self[0] == FROZEN else bytes.__len__(self)
+        size: int = _COMPRESSED_HEAD.unpack_from(self)[3] if self[0] == COMPRESSED else bytes.__len__(self)
         return size
 
     def array(self) -> bytes:
         """Return the MessagePack array of the items."""
-        return zstandard.decompress(self[_FROZEN_HEAD.size :]) if self[0] == FROZEN else self[2:]
+        return zstandard.decompress(self[_COMPRESSED_HEAD.size :]) if self[0] == COMPRESSED else self[2:]
 
     def __len__(self) -> int:
         """Return the number of elements."""
@@ -148,7 +148,7 @@ class PackedValue(bytes):
     def items(self) -> list[Any]:
         """Return the concatenated pieces of the structure."""
         items: list[Any]
-        if self[0] == FROZEN:
+        if self[0] == COMPRESSED:
             items = unpack_trusted(self.array())
             return items
         number, items = unpack_trusted(self)
@@ -160,8 +160,8 @@ class PackedValue(bytes):
         """Return the value as a new structure."""
         _, structure, encoding, _ = _FORMS[self[1]]
         new = structure.from_pieces(encoding, self.items())
-        if self[0] == FROZEN and type(new) is List:
-            new.known_size = _FROZEN_HEAD.unpack_from(self)[4]
+        if self[0] == COMPRESSED and type(new) is List:
+            new.known_size = _COMPRESSED_HEAD.unpack_from(self)[4]
         return new
 
 
@@ -184,7 +184,7 @@ def readable(value: Value) -> Value:
     """Return a stored value as a string or a structure, which the caller must not change."""
     if type(value) is not PackedValue:
         return value
-    return value.unpacked() if value.is_frozen else shared_copy(value)
+    return value.unpacked() if value.is_compressed else shared_copy(value)
 
 
 def is_packable(value: Value) -> bool:
@@ -192,8 +192,8 @@ def is_packable(value: Value) -> bool:
     return type(value) in _PACKABLE and 0 < len(value) <= ELEMENTS_MAX and value.string_bytes <= BYTES_MAX
 
 
-def frozen_bytes(value: Value) -> int:
-    """Return the uncompressed bytes of a structure once it is frozen, or 0 if it would not be frozen.
+def compressible_bytes(value: Value) -> int:
+    """Return the uncompressed bytes of a structure once it is compressed, or 0 if it would not be compressed.
 
     The result is `PackedValue.size_bytes`, except that it lacks a byte for each string of 256 bytes or more.
     """
@@ -224,15 +224,15 @@ def packed(value: Value) -> Value:
         return value
     (items,) = value.pieces(ELEMENTS_MAX)
     form = _BY_NAMES[value.type_name, value.encoding()]
-    if frozen_bytes(value):
-        return _frozen(form, pack_fast(items), value.known_size if type(value) is List else 0)
+    if compressible_bytes(value):
+        return _compressed_value(form, pack_fast(items), value.known_size if type(value) is List else 0)
     if form.encoding is INTSET:
         items = [*map(int, items)]
     return PackedValue(pack_fast((form.number, items)))
 
 
-def _frozen(form: _PackedForm, array: bytes, known_size: int = 0) -> PackedValue:
-    """Return a frozen value with this MessagePack array of items. Raises MemoryError."""
+def _compressed_value(form: _PackedForm, array: bytes, known_size: int = 0) -> PackedValue:
+    """Return a compressed value with this MessagePack array of items. Raises MemoryError."""
     size = len(_HEADS[form.number]) + len(array)
     try:
         compressed = zstandard.compress(array, level=1)
@@ -240,7 +240,7 @@ def _frozen(form: _PackedForm, array: bytes, known_size: int = 0) -> PackedValue
         # Only an allocation can fail here. Under any other name, a replica would take the error for one that
         # all replicas get, and would skip the rest of a transaction (`errors.LOCAL_FAILURES`).
         raise MemoryError(str(error)) from error
-    return PackedValue(_FROZEN_HEAD.pack(FROZEN, form.number, array, size, known_size) + compressed)
+    return PackedValue(_COMPRESSED_HEAD.pack(COMPRESSED, form.number, array, size, known_size) + compressed)
 
 
 def to_encoded(value: PackedValue) -> tuple[Packed, int, int] | None:
@@ -251,7 +251,7 @@ def to_encoded(value: PackedValue) -> tuple[Packed, int, int] | None:
     which this shortcut does not work. `from_encoded` is the reverse.
     """
     number, structure, encoding, _ = _FORMS[value[1]]
-    if encoding is INTSET and value[0] != FROZEN:
+    if encoding is INTSET and value[0] != COMPRESSED:
         return None
     head = _IMAGE_HEADS[number]
     array = value.array()
@@ -269,7 +269,7 @@ def from_encoded(
 
     Each of `values` is a string, which is returned as it is, or a collection as (type, encoding, items as a
     MessagePack array). A packed value contains the same array, so a collection only needs a new header, and
-    compression if it is to be frozen. That makes loading much faster than building each structure and packing
+    compression if it is large enough. That makes loading much faster than building each structure and packing
     it. For any other collection, the callback `decoded` builds the structure.
     """
     found: list[Value] = []
@@ -304,5 +304,5 @@ def _taken_over(form: _PackedForm, array: bytes) -> PackedValue | None:
     if length > ELEMENTS_MAX:
         return None
     if length * form.items_each > SMALL_ITEMS or value.size_bytes() > SMALL_BYTES:
-        return _frozen(form, array)
+        return _compressed_value(form, array)
     return None if form.encoding is INTSET else value

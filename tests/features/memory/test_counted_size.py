@@ -38,7 +38,7 @@ WRITES: dict[str, Callable[[str, int], list[str]]] = {
     "strings": lambda key, turn: [f"SET {key} {str(turn) * 300}"],
     "SET and EXPIRE": lambda key, turn: [f"SET {key} {turn}"],
     "packed hashes": lambda key, turn: [f"HSET {key} {fields(100, str(turn))}"],
-    "thawed hashes": lambda key, turn: [f"HSET {key} {fields(200, str(turn))}"],
+    "unpacked hashes": lambda key, turn: [f"HSET {key} {fields(200, str(turn))}"],
     "replaced hashes": lambda key, turn: [f"DEL {key}", f"HSET {key} {fields(20, str(turn))}"],
     "field TTLs": lambda key, turn: [f"HSET {key} a {turn} b {turn}", f"HEXPIRE {key} 1000 FIELDS 2 a b"],
     "intsets": lambda key, turn: [f"SADD {key} {members(100, '1000000')}"],

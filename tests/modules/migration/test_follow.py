@@ -19,7 +19,7 @@ from ironkv.state.commands.scripting.effects import EFFECTS, as_redis_commands
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
-from tests.state.types.test_freezing import fill
+from tests.state.types.test_compression import fill
 from tests.state.types.test_packing import structures
 
 NOW = 1_800_000_000_000
@@ -287,10 +287,10 @@ def test_a_restore_ends_a_migration_that_has_stopped_unless_keys_are_missing() -
         end_migration(incomplete.keyspace, "restore")
 
 
-def test_the_budget_for_thawed_values_holds_within_one_part() -> None:
+def test_the_budget_for_unpacked_values_holds_within_one_part() -> None:
     replica = Replica()
     keyspace = replica.keyspace
-    keyspace.thawed_max = 0
+    keyspace.unpacked_budget = 0
     replica.follow()
     replica.stream(100, 200, *(fill("RPUSH", f"k{number}") for number in range(9)))
     keyspace.pack_oldest()

@@ -250,7 +250,7 @@ class Cluster:
         if seed not in seeds.WITHOUT_HELD_WRITES:
             self.knobs.draw_for_outages()
         if seed not in seeds.WITHOUT_FROZEN_VALUES:
-            self.knobs.draw_for_freezing()
+            self.knobs.draw_for_compression()
         if self.evicting:
             self.knobs.constants["state.keyspace.size_count.ACCESS_BYTES"] = CACHED_KEY_BYTES
         if seed not in seeds.WITH_ROOM:

@@ -66,7 +66,7 @@ WITHOUT_DEAD_LINKS: Final = frozenset(FAILED[: FAILED.index(11) + 1])
 WITH_PATIENT_LEADERS: Final = frozenset(FAILED[: FAILED.index(11) + 1])
 """Seeds that failed before runs drew `knobs.OF_WAITS`."""
 WITHOUT_FROZEN_VALUES: Final = frozenset(FAILED[: FAILED.index(604574647562) + 1])
-"""Seeds that failed before runs drew `knobs.OF_FREEZING`."""
+"""Seeds that failed before runs drew `knobs.OF_COMPRESSION`."""
 WITHOUT_SECRET: Final = frozenset(FAILED[: FAILED.index(11) + 1])
 """Seeds that failed before the nodes could have a cluster secret, and join with it."""
 WITHOUT_SLOWNESS: Final = frozenset(FAILED[: FAILED.index(604574647562) + 1])

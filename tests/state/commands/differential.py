@@ -13,7 +13,7 @@ from tests.state.commands.strategies.common import Args
 def answers_agree(oracle: Oracle, sequence: list[Args], proto: int) -> None:
     """Assert that IronKV replies to every command as Redis does."""
     local = Local()
-    local.keyspace.thawed_max = 0  # so that commands also meet frozen values
+    local.keyspace.unpacked_budget = 0  # so that commands also meet compressed values
 
     def ask_redis(args: list[bytes]) -> bytes:
         return oracle.ask(args, proto)

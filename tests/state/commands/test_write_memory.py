@@ -153,10 +153,10 @@ def test_charges_bound_the_memory_that_a_write_keeps(db: Database) -> None:
                 if args[1] == b"list":
                     # A write replaces packed blocks. The old ones count as freed only if they were traced.
                     run(db, [b"RESTORE", b"list", b"0", payload.dump(db.find(b"list")), b"REPLACE"])
-                # Thawed values have a budget of their own.
-                before = tracemalloc.get_traced_memory()[0] - db.keyspace.thawed_bytes()
+                # Unpacked values have a budget of their own.
+                before = tracemalloc.get_traced_memory()[0] - db.keyspace.unpacked_bytes()
                 run(db, args)
-                kept = tracemalloc.get_traced_memory()[0] - db.keyspace.thawed_bytes() - before
+                kept = tracemalloc.get_traced_memory()[0] - db.keyspace.unpacked_bytes() - before
             finally:
                 tracemalloc.stop()
             replaced = 10 << 20 if args[1] == b"str" else 0  # the old value was not traced

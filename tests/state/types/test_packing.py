@@ -122,7 +122,7 @@ def test_large_values_are_not_packed(command: str, each: str, maximum: int) -> N
     for count in (maximum, maximum + 1):
         keyspace = applied(f"{command} k " + " ".join(map(each.format, range(count)))).keyspace
         keyspace.pack_oldest()
-        keyspace.freeze_down_to(0)
+        keyspace.compress_down_to(0)
         for value in (stored(keyspace), stored(slot_codec.reread(keyspace))):
             assert (type(value) is PackedValue, len(value)) == (count == maximum, count)
 
@@ -139,7 +139,7 @@ class Fixed(Local):
         while self._packs and self.keyspace.unpacked:
             self.keyspace.pack_oldest()
         if self._packs:
-            self.keyspace.freeze_down_to(0)
+            self.keyspace.compress_down_to(0)
 
 
 def _sequences(group: Any) -> st.SearchStrategy[list[Args]]:

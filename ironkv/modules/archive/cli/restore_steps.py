@@ -223,7 +223,7 @@ def replay(
         term = section.start.last_term
     else:
         machine = StateMachine()
-        machine.keyspace.thawed_max = replay_cache_bytes()
+        machine.keyspace.unpacked_budget = replay_cache_bytes()
         with section.start() as reader:
             backup_file.load(reader, machine.keyspace, report)
         machine.applied = reader.header.manifest.index

@@ -57,7 +57,7 @@ def verify(archive: Archive, catalog: Catalog, report: Report, *, latest: bool =
             legs.append((snapshot, following, (following.point if following else one.end).entry))
     for snapshot, following, last in legs[-2 if latest else 0 : -1]:
         machine = StateMachine()
-        machine.keyspace.thawed_max = replay_cache_bytes()
+        machine.keyspace.unpacked_budget = replay_cache_bytes()
         # An archive that spans several upgrades may begin with entries that only an older version can replay.
         with closing(machine.keyspace), verdict.noting(), suppress(TooOld):
             verdict.compared += _replay(machine, archive, catalog, snapshot, following, last, report)

@@ -63,7 +63,7 @@ class AppendOnlyReading(file.RdbExtras):
         """Bytes of an incomplete command or transaction at the end, which is ignored, as in Redis."""
         self._on_unsupported = on_unsupported
         self._machine = StateMachine()
-        self._machine.keyspace.thawed_max = replay_cache_bytes()
+        self._machine.keyspace.unpacked_budget = replay_cache_bytes()
         self._machine.keyspace.feature_level = feature_level.LEVEL
         self._now_ms = time.time_ns() // 1_000_000
         """Time of all commands. That of the state stays 0, which is before every deadline."""

@@ -148,17 +148,17 @@ def view_of(db: Database, name: bytes, *, apart_max: int | None = None) -> Index
 
 
 def _load(db: Database, on: DocumentType, key: bytes) -> Value | None:
-    """Return a document for a query, and thaw it so that the next query need not decompress it again.
+    """Return a document for a query, and unpack it so that the next query need not decompress it again.
 
-    A query may load every document. If it filled the budget for thawed values, it would push out the keys
-    that clients keep using, and the documents that it has just thawed. So it stops thawing at half of it.
+    A query may load every document. If it filled the budget for unpacked values, it would push out the keys
+    that clients keep using, and the documents that it has just unpacked. So it stops unpacking at half of it.
     """
     value = document_at(db, on, key)
-    if type(value) is not PackedValue or not value.is_frozen or db.is_draft:
+    if type(value) is not PackedValue or not value.is_compressed or db.is_draft:
         return value
-    if db.keyspace.thawed_bytes() >= db.keyspace.thawed_max // 2:
+    if db.keyspace.unpacked_bytes() >= db.keyspace.unpacked_budget // 2:
         return value
-    return db.thaw(slot_of(key), key, value)
+    return db.unpack_key(slot_of(key), key, value)
 
 
 def _catch_up(index: LocalIndex, indexer: Indexer) -> None:

@@ -206,18 +206,18 @@ def test_a_query_that_is_ended_stops_between_two_documents(
     assert ask(cluster, leader, COUNT) == [[5]]
 
 
-@pytest.mark.parametrize(("budget", "thawed"), [(1 << 20, 8), (40_000, 2)])
-def test_a_query_thaws_documents_up_to_half_of_the_budget(
-    cluster: Cluster, leader: Client, budget: int, thawed: int
+@pytest.mark.parametrize(("budget", "unpacked"), [(1 << 20, 8), (40_000, 2)])
+def test_a_query_unpacks_documents_up_to_half_of_the_budget(
+    cluster: Cluster, leader: Client, budget: int, unpacked: int
 ) -> None:
     text = "x" * 10_000
     leader.ask("FT.CREATE long PREFIX 1 long: SCHEMA n NUMERIC")
     leader.ask(*(f"HSET long:{number} n {number} text {text}" for number in range(8)))
     cluster.advance(1_100)
     keyspace = cluster.leader().keyspace
-    keyspace.freeze_down_to(0)
-    keyspace.limit_thawed(budget)
+    keyspace.compress_down_to(0)
+    keyspace.limit_unpacked(budget)
     first, second = leader.ask("FT.SEARCH long *", "FT.SEARCH long *")
     assert first == second
     assert first[2] == [b"n", b"0", b"text", text.encode()]
-    assert len(keyspace.database(0).size.thawed) == thawed
+    assert len(keyspace.database(0).size.compressible) == unpacked

@@ -1,4 +1,4 @@
-"""A node keeps collections thawed while it has memory to spare, and plans for the time to thaw them."""
+"""A node keeps collections unpacked while it has memory to spare, and plans for the time to unpack them."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.features.memory import headroom, machine_memory, thaw_budget
+from ironkv.features.memory import headroom, machine_memory, unpack_budget
 from ironkv.server import admission
-from ironkv.state.commands.costs.model import work_to_thaw
+from ironkv.state.commands.costs.model import work_to_unpack
 from ironkv.state.keyspace import draft
 from ironkv.state.machine import state_machine
 from ironkv.state.types.packing import PackedValue
 from tests.features.memory.test_counted_size import info
 from tests.node.virtual import Maker, VirtualNode
-from tests.state.types.test_freezing import fill
+from tests.state.types.test_compression import fill
 from tests.state.types.test_packing import applied, stored, structures
 
 FEEDS = 20
-THAWED_BYTES = 18_000
-"""A little more than the memory of one thawed feed."""
+FEED_BYTES = 18_000
+"""A little more than the memory of one unpacked feed."""
 POSTS = [f"LSET k{number} 0 123456789" for number in range(FEEDS)]
 
 
@@ -31,8 +31,8 @@ def set_free(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
 
 @pytest.fixture
 def node(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> VirtualNode:
-    """Return a leader with ample memory and thawed feeds."""
-    monkeypatch.setattr(thaw_budget, "THAWED_MIN", 0)
+    """Return a leader with ample memory and unpacked feeds."""
+    monkeypatch.setattr(unpack_budget, "UNPACKED_BUDGET_MIN", 0)
     set_free(monkeypatch, 1 << 30)
     node = make_cluster(1).boot().elect()
     node.cluster.advance(1_100)
@@ -56,17 +56,17 @@ def post(node: VirtualNode, way: str) -> list[Any]:
     return client.take()[-1] if way == "transaction" else client.take()
 
 
-def test_values_are_frozen_only_when_memory_is_short(
+def test_values_are_compressed_only_when_memory_is_short(
     node: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.cluster.advance(3_000)
     assert structures(node.keyspace) == FEEDS
-    set_free(monkeypatch, FEEDS * THAWED_BYTES)
+    set_free(monkeypatch, FEEDS * FEED_BYTES)
     node.cluster.advance(1_100)
     assert structures(node.keyspace) == FEEDS, "half of the spare memory"
-    node.client().ask(f"CONFIG SET maxmemory {node.keyspace.settled_bytes() + THAWED_BYTES}")
+    node.client().ask(f"CONFIG SET maxmemory {node.keyspace.settled_bytes() + FEED_BYTES}")
     node.cluster.advance(1_100)
-    assert 0 < node.keyspace.thawed_bytes() <= 2 * FEEDS * THAWED_BYTES // 8
+    assert 0 < node.keyspace.unpacked_bytes() <= 2 * FEEDS * FEED_BYTES // 8
     set_free(monkeypatch, -1 << 20)
     node.cluster.advance(1_100)
     assert not structures(node.keyspace)
@@ -75,14 +75,14 @@ def test_values_are_frozen_only_when_memory_is_short(
 def test_the_budget_is_what_the_data_leaves_of_maxmemory(
     node: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    set_free(monkeypatch, FEEDS * THAWED_BYTES)
-    node.client().ask(f"CONFIG SET maxmemory {node.keyspace.settled_bytes() + 10 * THAWED_BYTES}")
+    set_free(monkeypatch, FEEDS * FEED_BYTES)
+    node.client().ask(f"CONFIG SET maxmemory {node.keyspace.settled_bytes() + 10 * FEED_BYTES}")
     node.cluster.advance(1_100)
     assert structures(node.keyspace) == 10
 
 
 def test_the_budget_is_at_most_maxmemory(node: VirtualNode) -> None:
-    node.client().ask(f"CONFIG SET maxmemory {5 * THAWED_BYTES}")
+    node.client().ask(f"CONFIG SET maxmemory {5 * FEED_BYTES}")
     node.cluster.advance(1_100)
     assert structures(node.keyspace) == 5
 
@@ -92,7 +92,7 @@ def test_the_budget_follows_the_memory_without_a_timer(
 ) -> None:
     """No timer runs while a node replays its log."""
     monkeypatch.setattr(state_machine, "MEMORY_CHECK_ENTRIES", 1)
-    monkeypatch.setattr(thaw_budget, "UNMEASURED_GROWTH", -1 << 40)
+    monkeypatch.setattr(unpack_budget, "UNMEASURED_GROWTH", -1 << 40)
     monkeypatch.setattr("ironkv.features.memory.pressure.UNMEASURED_BYTES", 0)
     set_free(monkeypatch, -1 << 20)
     applied("SET a b", machine=node.group.machine)
@@ -106,18 +106,20 @@ def test_a_replay_has_the_whole_budget_from_its_first_entry(
     apply = state_machine.StateMachine.apply
 
     def noting(machine: state_machine.StateMachine, entry: Any) -> Any:
-        budgets.append(machine.keyspace.thawed_max)
+        budgets.append(machine.keyspace.unpacked_budget)
         return apply(machine, entry)
 
     monkeypatch.setattr(state_machine.StateMachine, "apply", noting)
     (name,) = node.cluster.names
     node.cluster.crash(name)
     node.cluster.boot()
-    assert set(budgets) == {node.keyspace.thawed_max}
+    assert set(budgets) == {node.keyspace.unpacked_budget}
 
 
-def test_memory_purge_freezes_all_values_in_steps(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(thaw_budget, "FROZEN_AT_ONCE", THAWED_BYTES)
+def test_memory_purge_compresses_all_values_in_steps(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(unpack_budget, "COMPRESSED_AT_ONCE", FEED_BYTES)
     client = node.client()
     client.send("MEMORY PURGE")
     node.cluster.advance(100)
@@ -130,10 +132,10 @@ def test_memory_purge_freezes_all_values_in_steps(node: VirtualNode, monkeypatch
 
 @pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru"])
 @pytest.mark.parametrize("way", ["pipeline", "transaction", "script"])
-def test_thawing_on_a_nearly_full_node_costs_no_key_and_no_write(
+def test_unpacking_on_a_nearly_full_node_costs_no_key_and_no_write(
     node: VirtualNode, monkeypatch: pytest.MonkeyPatch, way: str, policy: str
 ) -> None:
-    monkeypatch.setattr(headroom, "MARGIN_MIN", 5 * THAWED_BYTES)
+    monkeypatch.setattr(headroom, "MARGIN_MIN", 5 * FEED_BYTES)
     client = node.client()
     client.ask(f"CONFIG SET maxmemory-policy {policy}")
     client.ask(f"CONFIG SET maxmemory {int(info(client, 'used_memory') / 0.97)}")
@@ -144,14 +146,14 @@ def test_thawing_on_a_nearly_full_node_costs_no_key_and_no_write(
     assert info(client, "evicted_keys") == 0
 
 
-@pytest.mark.parametrize("is_frozen", [False, True])
+@pytest.mark.parametrize("is_compressed", [False, True])
 def test_a_pipeline_to_many_feeds_gets_several_entries(
-    node: VirtualNode, monkeypatch: pytest.MonkeyPatch, is_frozen: bool
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch, is_compressed: bool
 ) -> None:
-    """The form on the leader must not matter, because a follower may have frozen the values."""
-    if is_frozen:
+    """The form on the leader must not matter, because a follower may have compressed the values."""
+    if is_compressed:
         node.client().ask("MEMORY PURGE")
-    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * work_to_thaw(stored(node.keyspace, b"k0")))
+    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * work_to_unpack(stored(node.keyspace, b"k0")))
     before = node.core.last_index
     assert post(node, "pipeline") == [b"OK"] * FEEDS
     assert 4 <= node.core.last_index - before <= 6
@@ -162,7 +164,7 @@ def test_every_key_of_a_write_is_charged(
     node: VirtualNode, monkeypatch: pytest.MonkeyPatch, line: str
 ) -> None:
     node.client().ask("RPUSH inbox" + " post" * FEEDS)
-    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * work_to_thaw(stored(node.keyspace, b"k0")))
+    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * work_to_unpack(stored(node.keyspace, b"k0")))
     before = node.core.last_index
     node.client().ask(*map(line.format, range(FEEDS)))
     assert node.core.last_index - before >= 4
@@ -174,14 +176,14 @@ def test_every_key_of_a_read_behind_a_write_is_charged(
     client = node.client()
     client.ask(*(fill("SADD", f"s{number}") for number in range(FEEDS)))
     node.cluster.advance(1_100)
-    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * work_to_thaw(stored(node.keyspace, b"s0")))
+    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * work_to_unpack(stored(node.keyspace, b"s0")))
     before = node.core.last_index
     client.ask(*(line for number in range(FEEDS) for line in ("SET k v", f"SINTER none s{number}")))
     assert node.core.last_index - before >= 4
 
 
 def test_a_pipeline_to_one_feed_gets_one_entry(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * work_to_thaw(stored(node.keyspace, b"k0")))
+    monkeypatch.setattr(admission, "ENTRY_WORK_NS", 5 * work_to_unpack(stored(node.keyspace, b"k0")))
     before = node.core.last_index
     node.client().ask(*["LPUSH k0 post", "RPOP k0"] * FEEDS)
     assert node.core.last_index - before == 1
@@ -201,7 +203,7 @@ def slow_node(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> VirtualNode
         node.cluster.clock.ns += 1_000_000
         return unpacked(value)
 
-    monkeypatch.setattr(draft, "THAWED_MIN", 0)
+    monkeypatch.setattr(draft, "UNPACKED_BUDGET_MIN", 0)
     monkeypatch.setattr(PackedValue, "unpacked", slowly)
     node.client().ask("CONFIG SET limits.max_write_work_ms 10")
     return node
@@ -224,7 +226,7 @@ def go_round(node: VirtualNode, way: str) -> Any:
 def test_a_request_that_keeps_unpacking_is_refused(slow_node: VirtualNode, way: str, fitting: int) -> None:
     """Even if only a few feeds do not fit, a round over all of them always misses."""
     client = slow_node.client()
-    client.ask(f"CONFIG SET maxmemory {fitting * THAWED_BYTES}")
+    client.ask(f"CONFIG SET maxmemory {fitting * FEED_BYTES}")
     slow_node.cluster.advance(1_100)
     before = slow_node.core.last_index
     assert "on unpacking compressed collections" in go_round(slow_node, way)
@@ -244,7 +246,7 @@ def test_idle_values_make_way_for_those_of_a_transaction(slow_node: VirtualNode)
     client = slow_node.client()
     client.ask(*(fill("RPUSH", f"idle{number}") for number in range(FEEDS)))
     slow_node.cluster.advance(1_100)
-    client.ask("MEMORY PURGE", f"CONFIG SET maxmemory {(FEEDS + 1) * THAWED_BYTES}")
+    client.ask("MEMORY PURGE", f"CONFIG SET maxmemory {(FEEDS + 1) * FEED_BYTES}")
     slow_node.cluster.advance(1_100)
     client.ask(*(f"LINDEX idle{number} 0" for number in range(FEEDS)))
     assert len(go_round(slow_node, "transaction")) == ROUNDS * FEEDS
