@@ -30,7 +30,7 @@ waits for its commit then.
 The *failover timeout* is for a different case: the cluster has a leader, but this process cannot get the
 request served, for example because of a firewall or a full disk. The client should then learn the cause, and
 try elsewhere. So that timeout runs only while this process, or a node that it reaches, names a leader, and
-not for a held write:
+not while writes are held:
 
     time                     0 s    5 s           65 s              75 s
     a leader is named        ───────┤             ├─────────────────────────▶

@@ -74,6 +74,24 @@ def test_a_request_from_before_the_outage_is_refused_when_the_outage_begins(site
     assert site.read("GET n") is None
 
 
+def test_a_read_from_before_the_disks_hung_is_refused(make_cluster: Maker) -> None:
+    site = Site(make_cluster, "hanging disks")
+    assert site.read("SET soon 1 PX 300") == b"OK"
+    site.fail(500)
+    assert site.codes("GET soon", ms=OUTAGE_MS) == [DOWN]
+
+
+@pytest.mark.parametrize("request_", ["GET k", "PING"])
+def test_a_request_without_effect_is_refused_if_all_nodes_fall_silent(
+    make_cluster: Maker, request_: str
+) -> None:
+    site = Site(make_cluster, "none")
+    assert site.proxy is not None
+    for name in site.cluster.names:
+        site.proxy.mute(name)
+    assert site.codes(request_, ms=OUTAGE_MS) == [DOWN]
+
+
 def test_a_write_in_flight_keeps_waiting(site: Site) -> None:
     site.cluster.automatic_disk = False
     site.client.send("INCR n")

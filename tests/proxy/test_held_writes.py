@@ -99,6 +99,22 @@ def test_a_held_write_does_not_reach_the_failover_timeout(outage: Outage) -> Non
     assert outage.release_disks() == [1, b"1"]
 
 
+def test_a_held_write_does_not_count_as_idle_time(make_cluster: Maker) -> None:
+    outage = Outage(make_cluster, "proxy", timeout=5)
+    outage.hang_disks(HELD_MS)
+    assert outage.codes("INCR n", ms=8_000) == []
+    assert outage.release_disks() == [1]
+    outage.cluster.advance(7_000)
+    assert outage.is_closed
+
+
+def test_a_read_that_needs_an_entry_waits_for_the_disks(outage: Outage) -> None:
+    assert outage.read("SET soon 1 PX 1000") == b"OK"
+    outage.hang_disks(HELD_MS)
+    assert outage.codes("GET soon", ms=12_000) == []
+    assert outage.release_disks() == [None]
+
+
 def test_a_held_write_is_not_blamed_for_lost_leaders(make_cluster: Maker) -> None:
     outage = Outage(make_cluster, "proxy")
     cluster = outage.cluster

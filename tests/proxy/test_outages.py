@@ -26,7 +26,7 @@ SCRIPT = "EVAL return(redis.call('INCR','n')) 0"
 class Outage:
     """A cluster that can lose its majority, and a client that is connected in one of the `WAYS`."""
 
-    def __init__(self, make_cluster: Maker, way: str, timeout_ms: int = TIMEOUT_MS, **server: str) -> None:
+    def __init__(self, make_cluster: Maker, way: str, timeout_ms: int = TIMEOUT_MS, **server: object) -> None:
         settings = {"on_follower_write": "forward", "failover_timeout_ms": timeout_ms, **server}
         self.cluster: Cluster = make_cluster(server=settings).boot()
         self.cluster.elect("node1")

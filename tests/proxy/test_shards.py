@@ -348,6 +348,15 @@ def test_the_fail_fast_port_refuses_only_the_shard_in_the_outage(stage: Stage, i
     assert stage.ask("INCR b", app=stage.proxy.client(port=FAIL_FAST_PORT), ms=50) == [3]
 
 
+def test_the_fail_fast_port_refuses_a_read_of_several_shards_that_needs_an_entry(stage: Stage) -> None:
+    site = stage.proxy.client(port=FAIL_FAST_PORT)
+    assert stage.ask("SET b 1", "SET a 1 PX 1500", app=site) == [OK, OK]
+    stage.second.automatic_disk = False
+    stage.ask("SET {a}first 1", ms=4_000)
+    assert stage.ask("MGET {a}other b", app=site) == [[None, b"1"]]
+    assert codes(stage.ask("MGET a b", app=site, ms=500)) == ["-CLUSTERDOWN"]
+
+
 def test_a_pipeline_for_several_shards_is_dropped_while_one_of_them_cannot_commit(stage: Stage) -> None:
     assert stage.ask("MSET a 1 b 1") == [OK]
     stage.second.automatic_disk = False

@@ -39,6 +39,9 @@ class Timeouts(Feature):
         clients = self.server.clients.by_id.values()
         settings = self.settings
         if settings.server.timeout:
+            if self.group.leader_watch.holds_writes:  # a proxy's link is silent while the proxy holds a write
+                for client in filter(is_routed, clients):
+                    client.last_active = self.group.cron.now_s
             is_shard = self.keyspace.slot_ownership is not None
             close_idle(clients, self.group.cron.now_s, settings.server.timeout, is_shard=is_shard)
         if settings.limits.client_output_buffer_limit:

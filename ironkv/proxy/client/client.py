@@ -243,7 +243,7 @@ class ProxyClient(ClientPart):
                 self._backends.resume()
             backend = self._backends.current
             if backend.in_flight:
-                if socket.fails_fast and self._dispatcher.abandon_reads(backend):
+                if socket.fails_fast and self._dispatcher.refuse_in_flight(backend):
                     socket.flush()
                     continue
                 if not backend.is_running:  # a SUBSCRIBE behind a blocked command may never come
