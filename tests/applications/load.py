@@ -21,13 +21,15 @@ from typing import Final, NamedTuple
 
 import redis
 
-from ironkv.testing import free_ports, wait_for
+from ironkv.testing import NeverHappened, free_ports, wait_for
 from tests.applications.running import Running
 from tests.applications.stores import Store
 from tests.applications.workloads import GUIDE, PLAIN, WORKLOADS, Order
 
 IN_FLIGHT_S: Final = 3.0
 """Seconds from the start of a fault in which a request may still be accepted, and take effect later."""
+LAST_JOB_S: Final = 8.0
+"""Seconds in which a worker finishes a job that is no longer in the store."""
 LOGGED_ERROR: Final = re.compile(r"[\w.]*(Error|Exception)\b|error: |\S+ Could not connect")
 """The last line of a Python traceback, the first line of an error in Node.js, or RQ's line for an error."""
 CHAINED_ERROR: Final = re.compile(r"During handling of the above|The above exception was")
@@ -77,7 +79,7 @@ class Counts(NamedTuple):
     in_flight: int
     """Jobs whose calls were open in the first `IN_FLIGHT_S` of the fault."""
     was_reached: bool
-    """Whether the application was working when the fault began, and made calls that the fault held up."""
+    """Whether the application made calls during the fault, none of which got through an outage."""
     plain_page_s: float | None = None
     """Median latency of the page without the store, from the tenth second of the fault to its end."""
 
@@ -123,14 +125,22 @@ class UnderLoad(Running):
     # -- the load
 
     @property
-    def is_ready(self) -> bool:
-        """Whether a job has gone all the way, so that all processes have started."""
-        return bool(self._progress)
+    def is_working(self) -> bool:
+        """Whether a job has gone all the way. After `begin_load`, only the jobs since then count."""
+        return bool(self._progress) and (
+            self._load.began == math.inf or self.last_progress > self._load.began
+        )
 
     def send_backlog(self) -> None:
-        if self._workload.backlog:
-            call = self._send(self._workload.backlog)
-            wait_for(lambda: call.is_accepted, f"the backlog of {self.name} is accepted", 120)
+        """Send the workload's backlog, and send it again if a busy machine lets the producer time out."""
+        if not (backlog := self._workload.backlog):
+            return
+        for _ in range(3):
+            call = self._send(backlog)
+            wait_for(lambda call=call: not call.is_open, f"{self.name} has sent its backlog", 120)
+            if call.is_accepted:
+                return
+        raise NeverHappened(f"the backlog of {self.name} is never accepted")
 
     def send_largest_order(self) -> None:
         if self._workload.largest:
@@ -214,10 +224,14 @@ class UnderLoad(Running):
         return self._progress[-1]
 
     def is_settled(self) -> bool:
-        """Return whether all calls have returned and all jobs have finished, so that no count can change."""
-        if self._open_calls or self._accepted() - self._runs().keys():
+        """Return whether all calls have returned and no job is left, so that no count can change."""
+        if self._open_calls:
             return False
-        return not self._unfinished_in_store()
+        # A job that has neither run nor is in the store is lost, unless the worker is just running it.
+        may_run = (
+            time.monotonic() < self.last_progress + LAST_JOB_S and self._accepted() - self._runs().keys()
+        )
+        return not may_run and not self._unfinished_in_store()
 
     def count(self, fault: Period, *, stops_writes: bool) -> Counts:
         """Count what has happened. `stops_writes` says that no job can be accepted during the fault."""
@@ -240,7 +254,6 @@ class UnderLoad(Running):
         got_through = any(
             core.began < each.began and each.ended < core.ended and each.is_accepted for each in calls
         )
-        was_working = any(self._load.began < each < fault.began for each in self._progress)
         return Counts(
             accepted=len(accepted),
             lost=len(undone - unfinished),
@@ -251,9 +264,7 @@ class UnderLoad(Running):
             errors=_matches(LOGGED_ERROR.match, lines) - _matches(CHAINED_ERROR.match, lines),
             pause_s=max(later - earlier for earlier, later in pairwise(moments)),
             in_flight=sum(each.order.count for each in in_flight),
-            was_reached=was_working
-            and bool(_open_during(calls, fault))
-            and not (stops_writes and got_through),
+            was_reached=bool(_open_during(calls, fault)) and not (stops_writes and got_through),
             plain_page_s=statistics.median(latencies) if latencies else None,
         )
 

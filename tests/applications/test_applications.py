@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
 from ironkv.testing import Cluster
-from tests.applications import campaign, catalog, trial
-from tests.applications.verdict import problems_with_guide
-from tests.applications.workloads import GUIDE
+from tests.applications import campaign, catalog
 from tests.profiles import scaled
-from tests.programs import COMPILER, NODE
+from tests.programs import COMPILER, NODE, REDIS
 
 pytestmark = pytest.mark.system
 
@@ -24,9 +23,14 @@ def test_job_queues_behind_the_proxy_notice_no_kill(tmp_path: Path) -> None:
     assert {name: each.problems for name, each in verdicts.items() if each.problems} == {}
 
 
-@pytest.mark.slow
-def test_celery_loses_no_job_while_all_disks_hang(tmp_path: Path) -> None:
+@pytest.mark.smoke
+@pytest.mark.extended
+def test_retries_on_hanging_disks_neither_lose_nor_repeat_more_jobs_than_on_redis(tmp_path: Path) -> None:
+    """One cell of the table. In version 0.9.0, each retry added a copy of its job or took another job."""
     COMPILER.require()
-    plan = trial.Plan("all-disks", [("Celery", GUIDE)], seed=1, duration_s=15, python=sys.executable)
-    (counts,) = trial.run(plan, tmp_path / "logs", on_redis=False).counts.values()
-    assert problems_with_guide("Celery", plan.fault, counts) == []
+    REDIS.require()
+    # redis-py retries every 5 s. The fault ends between two retries, so that none meets the recovery.
+    cell = "--faults all-disks --applications BLPOP --settings defaults --seed 1 --seconds 23"
+    words = [sys.executable, "-m", "tests.applications.table", *cell.split(), "--results", str(tmp_path)]
+    done = subprocess.run(words, cwd=catalog.ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr

@@ -99,8 +99,7 @@ def run(plan: Plan, logs: Path, *, on_redis: bool, say: Callable[[str], None] = 
             stack.enter_context(contextlib.closing(UnderLoad(name, settings, store, db, plan.seed)))
             for db, (name, settings) in enumerate(plan.cells)
         ]
-        for each in applications:
-            wait_for(lambda each=each: each.is_ready, f"{each.name} has done a job: see {logs}", 300)
+        _wait_until_working(applications, logs)
         for each in applications:
             each.send_backlog()
         for each in applications:
@@ -108,6 +107,7 @@ def run(plan: Plan, logs: Path, *, on_redis: bool, say: Callable[[str], None] = 
             if plan.fault == NO_FAULT:
                 each.send_largest_order()
         time.sleep(BEFORE_S)
+        _wait_until_working(applications, logs)
 
         course = (fault.of_redis if on_redis else fault.of_ironkv)(store, plan.duration_s)
         stack.callback(course.close)
@@ -131,6 +131,11 @@ def run(plan: Plan, logs: Path, *, on_redis: bool, say: Callable[[str], None] = 
             counts[each.name] = each.count(period, stops_writes=fault.stops_writes)
             each.write_calls(logs / f"{each.name}.calls", period)
         return Outcome(counts, slow_share)
+
+
+def _wait_until_working(applications: Sequence[UnderLoad], logs: Path) -> None:
+    for each in applications:
+        wait_for(lambda each=each: each.is_working, f"{each.name} does a job: see {logs}", 300)
 
 
 def _wait_until_settled(applications: Sequence[UnderLoad], patience_ends: float) -> None:

@@ -139,5 +139,6 @@ WORKLOADS: Final = {
         fetch=0,
         in_hand=0,
     ),
-    "BLPOP": Workload(_BLPOP, {"SETTINGS": _OF_BLPOP}, calls_per_s=4),
+    # A pop that the worker has given up takes a job only if one is waiting, hence the backlog.
+    "BLPOP": Workload(_BLPOP, {"SETTINGS": _OF_BLPOP}, calls_per_s=4, backlog=Order("job", 100, 100)),
 }

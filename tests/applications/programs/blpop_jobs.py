@@ -13,7 +13,7 @@ client = redis.Redis(**parse_url(ledger.URL), **ledger.SETTINGS.get(sys.argv[1],
 
 
 def submit(call: ledger.Call) -> None:
-    client.rpush("jobs", ledger.payload(call.number, call.size))
+    client.rpush("jobs", *(ledger.payload(number, call.size) for number in call.numbers))
 
 
 if sys.argv[1] == "producer":

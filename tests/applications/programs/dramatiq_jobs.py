@@ -16,7 +16,7 @@ def record(number: int, payload: str) -> None:
 
 
 def submit(call: ledger.Call) -> None:
-    with ThreadPoolExecutor(20) as threads:  # a backlog must grow faster than the worker takes it
+    with ThreadPoolExecutor(10) as threads:  # a backlog must grow faster than the worker takes it
         list(threads.map(lambda number: record.send(number, ledger.payload(number, call.size)), call.numbers))
 
 
