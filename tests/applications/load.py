@@ -30,7 +30,7 @@ IN_FLIGHT_S: Final = 3.0
 """Seconds from the start of a fault in which a request may still be accepted, and take effect later."""
 LAST_JOB_S: Final = 8.0
 """Seconds in which a worker finishes a job that is no longer in the store."""
-LOGGED_ERROR: Final = re.compile(r"[\w.]*(Error|Exception)\b|error: |\S+ Could not connect")
+LOGGED_ERROR: Final = re.compile(r"[\w.]*(Error|Exception)\b|error: |.*could not connect to Redis")
 """The last line of a Python traceback, the first line of an error in Node.js, or RQ's line for an error."""
 CHAINED_ERROR: Final = re.compile(r"During handling of the above|The above exception was")
 CHILD_EXIT: Final = re.compile(r"WORKER TIMEOUT|Process '.*' pid:\d+ exited with|[Ww]ork.horse.* terminated")
@@ -85,10 +85,7 @@ class Counts(NamedTuple):
 
 
 class UnderLoad(Running):
-    """An application that gets single jobs until `begin_load`, and then calls at its workload's rate.
-
-    A worker that exits is started again after a second, as under systemd.
-    """
+    """An application that gets single jobs until `begin_load`, and then calls at its workload's rate."""
 
     def __init__(self, name: str, settings: str, store: Store, db: int, seed: int) -> None:
         self._workload = workload = WORKLOADS[name]
@@ -164,7 +161,6 @@ class UnderLoad(Running):
             if (size := self._done.stat().st_size) > done_bytes:
                 done_bytes = size
                 self._progress.append(now)
-            self._restart_exited_worker()
             if now < next_call_at or now > self._load.ended:
                 continue
             if now < self._load.began:
@@ -205,9 +201,10 @@ class UnderLoad(Running):
                 if not word and not self._workload.fetch and call.order.kind != PLAIN:
                     self._progress.append(call.ended)
 
-    def _restart_exited_worker(self) -> None:
+    def restart_exited_worker(self) -> None:
+        """Count a worker that has exited, and start it again, as a supervisor does."""
         words = self._workload.application.worker
-        if words and self._processes[1].poll() is not None and not self._over.wait(1):
+        if words and self._processes[1].poll() is not None:
             self._exits += 1
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self._processes[1].pid, signal.SIGKILL)
@@ -241,6 +238,7 @@ class UnderLoad(Running):
         undone = accepted - runs.keys()
         calls = [each for each in self._calls.values() if each.order.kind != PLAIN]
         lines = self.log_lines()
+        exited = sum(each.poll() is not None for each in self._processes)
         moments = [self._load.began, *(each for each in self._progress if each > self._load.began)]
         moments.append(max(moments[-1], self._load.ended))
         latencies = [
@@ -259,7 +257,7 @@ class UnderLoad(Running):
             lost=len(undone - unfinished),
             repeated=runs.total() - len(runs),
             reserved=len(unfinished),
-            exits=self._exits + (self._processes[0].poll() is not None) + _matches(CHILD_EXIT.search, lines),
+            exits=self._exits + exited + _matches(CHILD_EXIT.search, lines),
             hanging=sum(each.is_open and undone.isdisjoint(each.jobs) for each in self._calls.values()),
             errors=_matches(LOGGED_ERROR.match, lines) - _matches(CHAINED_ERROR.match, lines),
             pause_s=max(later - earlier for earlier, later in pairwise(moments)),

@@ -122,6 +122,8 @@ def run(plan: Plan, logs: Path, *, on_redis: bool, say: Callable[[str], None] = 
         say("recovering")
         store.wait_until_writable()
         recovered_at = time.monotonic()
+        for each in applications:
+            each.restart_exited_worker()  # during the fault, each start might fail, and count again
         time.sleep(AFTER_S)
         for each in applications:
             each.end_load()
@@ -143,6 +145,7 @@ def _wait_until_settled(applications: Sequence[UnderLoad], patience_ends: float)
     for each in applications:
 
         def is_over(each: UnderLoad = each) -> bool:
+            each.restart_exited_worker()
             return time.monotonic() > max(patience_ends, each.last_progress + IDLE_S) or each.is_settled()
 
         with contextlib.suppress(NeverHappened):  # the counts show the jobs that are left
