@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.state.tables.feature_level import LEVEL
-from ironkv.testing import TIMEOUT, Cluster, Node, surroundings
+from ironkv.testing import TIMEOUT, Cluster, Node, surroundings, wait_for
 from tests.cluster.conftest import CALM
 from tests.upgrade import TOO_OLD_RECORDING, environment_of, unpack_recording
 
@@ -77,6 +77,7 @@ def test_data_of_an_older_version_loads_after_the_remedy(tmp_path: Path) -> None
         cluster.start()
         for node in cluster.nodes:
             assert call(node, "HMGET", "hash", "a", "b") == [b"1", b"2"]
-        assert f"raft_feature_level:{LEVEL}".encode() in cluster.write("INFO", "raft")
+        newest = f"raft_feature_level:{LEVEL}".encode()
+        wait_for(lambda: newest in cluster.write("INFO", "raft"), "all members have agreed to the level")
     finally:
         cluster.close()

@@ -147,7 +147,7 @@ class Recovery:
         known = min(max(journal.commit, machine.applied), journal.last_index)
         first = machine.applied + 1
         count = journal.last_index + 1 - first
-        machine.check_memory()  # until then, hardly any collection may stay thawed, and the replay is slow
+        machine.check_memory()  # until then, hardly any collection may stay unpacked, and the replay is slow
         for entry in journal.replay(first):
             if entry.index <= known:
                 began = persistence.monotonic_ms()
