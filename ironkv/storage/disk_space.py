@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import re
 import struct
 import sys
 from contextlib import suppress
@@ -130,6 +131,7 @@ def is_full(path: Path) -> bool:
         return False
 
 
+MOUNTS: Final = Path("/proc/self/mounts")
 NETWORK: Final = frozenset(
     {"nfs", "nfs4", "cifs", "smb3", "smbfs", "9p", "afs", "ceph", "glusterfs", "fuse.sshfs"}
 )
@@ -153,20 +155,22 @@ class Mount(NamedTuple):
 
 def mount(directory: Path) -> Mount:
     """Return the mount that holds a directory; its kind is `unknown` if the system does not say."""
-    path = str(directory.resolve())
-    best = ""
+    path = os.fsencode(directory.resolve())
+    best = b""
     found = Mount()
     try:
-        mounts = Path("/proc/self/mounts").read_text().splitlines()
+        # Bytes, because any mount of the machine may have a name in any encoding.
+        mounts = MOUNTS.read_bytes().split(b"\n")
     except OSError:
         return found
-    for line in mounts:
-        source, where, what, options, *_ = line.split()
-        where = where.replace("\\040", " ")
-        inside = path == where or path.startswith(where.rstrip("/") + "/")
+    for line in filter(None, mounts):
+        source, where, what, options, *_ = line.split(b" ")
+        # The kernel writes a space, a tab, a line break and a backslash in octal, such as \040.
+        where = re.sub(rb"\\([0-3][0-7]{2})", lambda escape: bytes([int(escape[1], 8)]), where)
+        inside = path == where or path.startswith(where.rstrip(b"/") + b"/")
         if inside and len(where) >= len(best):
             best = where
-            found = Mount(what, options, source)
+            found = Mount(*(field.decode(errors="replace") for field in (what, options, source)))
     return found
 
 

@@ -29,11 +29,11 @@ _FILES: Final = {
 def memory_limit(root: Path = Path("/")) -> int | None:
     """Return the smallest limit of this process's cgroup and its parents in bytes, or None without one."""
     try:
-        lines = (root / "proc/self/cgroup").read_text().splitlines()
+        lines = (root / "proc/self/cgroup").read_bytes().split(b"\n")
     except OSError:
         return None
     limits = []
-    for _, controllers, path in (line.split(":", 2) for line in lines):
+    for _, controllers, path in (os.fsdecode(line).split(":", 2) for line in lines if line):
         for controller in controllers.split(","):
             if controller in _FILES:
                 mount, name = _FILES[controller]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -65,7 +66,14 @@ def _listening_inodes(port: int) -> Iterator[str]:
 
 
 def output_of(*command: str) -> str:
-    """Return what a command prints; empty if it is not installed."""
-    if shutil.which(command[0]) is None:
+    """Return what a command prints; empty if it is not installed.
+
+    The command gets none of the user's time zone, language and terminal width. `ps` would otherwise print
+    another start time for the same process, which would then be taken for a different one.
+    """
+    program = shutil.which(command[0]) or shutil.which(command[0], path=os.defpath)
+    if program is None:
         return ""
-    return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+    environment = {"LC_ALL": "C", "TZ": "UTC"}
+    done = subprocess.run([program, *command[1:]], env=environment, capture_output=True, check=False)
+    return done.stdout.decode(errors="replace").strip()

@@ -52,9 +52,8 @@ class Proxy:
 
     def _listens(self) -> bool:
         if self.child.poll() is not None:
-            raise RuntimeError(
-                f"the proxy exited with status {self.child.returncode}:\n{self.log_path.read_text()}"
-            )
+            log = self.log_path.read_text(errors="replace")
+            raise RuntimeError(f"the proxy exited with status {self.child.returncode}:\n{log}")
         return accepts_connections(self.port)
 
     def kill(self) -> None:

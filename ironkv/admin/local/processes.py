@@ -119,7 +119,7 @@ def _born(pid: int) -> str | None:
             return None
         return state_and_start[1].strip()
     try:
-        stat = (PROC / str(pid) / "stat").read_text()
+        stat = (PROC / str(pid) / "stat").read_text(errors="replace")
     except OSError:
         return None
     # The command in parentheses may contain spaces and parentheses; the fields after it do not.

@@ -101,6 +101,6 @@ def _log() -> Facts:
 
 def _read(path: str | Path) -> str:
     try:
-        return Path(path).read_text().strip()
+        return Path(path).read_text(errors="replace").strip()  # /proc/self/status has the name of the process
     except OSError:
         return ""

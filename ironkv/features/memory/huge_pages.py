@@ -88,7 +88,7 @@ def is_allowed() -> bool:
 def move_to_huge_pages() -> None:
     """Move the process's anonymous memory to huge pages, in about 4 ms per page, without holding the GIL."""
     try:
-        smaps = Path("/proc/self/smaps").read_text()
+        smaps = Path("/proc/self/smaps").read_text(errors="replace")  # it has the names of mapped files
     except OSError:
         return
     returns = process_memory.returns
