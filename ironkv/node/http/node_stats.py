@@ -116,15 +116,15 @@ def _raft(node: Node) -> dict[str, Any]:
 def _nodes(node: Node) -> list[dict[str, Any]]:
     """Return the members. On the leader, `lag` is the number of entries that a member lacks on disk."""
     raft = raft_status(node.group)
-    ports = {member.id: member.http_port for member in node.settings.cluster.nodes}
-    ports[node.settings.node.id] = node.settings.http.port
+    ports = {**node.group.address_book.http_ports, node.settings.node.id: node.settings.http.port}
     peers = node.group.address_book.peers
     return [
         {
             **member._asdict(),
             # `host` may be an announced address, which only clients can reach.
             "peer_host": peers.get(member.id, (member.host,))[0],
-            "http_port": ports.get(member.id) or http_port_of(member.port),
+            # A member that is still loading has not told its port yet, and most have the default one.
+            "http_port": ports.get(member.id, http_port_of(member.port)),
             "lag": None if member.match is None else raft.last_index - member.match,
         }
         for member in raft.nodes

@@ -58,6 +58,8 @@ class PeerClient:
         timeout_s: float = PEER_S,
     ) -> Mapping[str, Any]:
         """Return the answer of another node, or `{"error": reason}`. With a `body`, send a POST request."""
+        if not port:
+            return {"error": "it has no HTTP port (http.enabled)"}
         question = _Question(path, body, aiohttp.ClientTimeout(total=timeout_s))
         try:
             if self._context is None:

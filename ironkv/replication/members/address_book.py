@@ -2,7 +2,8 @@
 
 The list of members comes from the configurations in the Raft log. An address comes from the log too, if it
 was added or changed while the cluster ran, and otherwise from the settings. Each member reports its own TLS
-port (`members.member_health`). A *founder* is one of the nodes with which the cluster was first started.
+and HTTP ports (`members.member_health`). A *founder* is one of the nodes with which the cluster was first
+started.
 """
 
 from __future__ import annotations
@@ -59,6 +60,8 @@ class AddressBook:
         self._announced_tls = {node.id: node.announce_tls_port for node in nodes if node.announce_tls_port}
         self._tls_ports = {self._me: settings.tls.port}
         """Port on which each member listens for TLS, or 0, as far as the members have told."""
+        self.http_ports = {node.id: node.http_port for node in nodes if node.http_port}
+        """HTTP port of each member, or 0, as the member has told, and until then as in the settings."""
         self._of_other_shards: dict[tuple[str, int], ClientPorts] = {}
         """Ports of the nodes of other shards, by their address in the map."""
         self.clients: dict[str, tuple[str, int]] = {}

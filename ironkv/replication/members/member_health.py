@@ -6,7 +6,7 @@ open for a frozen process, and a node accepts connections while it is still load
 help either, because followers never hear from each other.
 
 So once a second, each node sends all others a *beat*, which says whether it is ready. The beat also carries
-the node's TLS port, which the other nodes cannot learn from the log or from their settings.
+the node's TLS port and HTTP port, which the other nodes cannot learn from the log or from their settings.
 
 The beats only affect what clients are told. Elections and commits do not depend on them.
 """
@@ -108,16 +108,19 @@ class MemberHealth:
     def _send(self, peer: str) -> None:
         group = self._group
         if group.links.online(peer):
-            beat = [messages.PRESENT, self.is_ready, group.machine.applied, group.settings.tls.port]
-            group.channel.send(peer, beat)
+            settings = group.settings
+            ports = [settings.tls.port, settings.http.port if settings.http.enabled else 0]
+            group.channel.send(peer, [messages.PRESENT, self.is_ready, group.machine.applied, *ports])
 
     def _on_message(self, peer: str, message: Message) -> None:
-        _, is_ready, applied, tls_port, *_ = message
+        _, is_ready, applied, tls_port, *more = message
         if (type(is_ready), type(applied), type(tls_port)) != (bool, int, int):
             raise TypeError("a beat consists of a boolean and two integers")
         is_first = peer not in self._beats
         self._beats[peer] = _Beat(is_ready, applied)
         self._group.address_book.learn_tls_port(peer, tls_port)
+        if more and type(more[0]) is int:  # version 0.9 does not send its HTTP port
+            self._group.address_book.http_ports[peer] = more[0]
         if is_first:  # the peer may have just started, and should not have to wait for this node's next beat
             self._send(peer)
 

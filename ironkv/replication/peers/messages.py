@@ -73,7 +73,7 @@ The messages are:
     between any two nodes (`features.health.last_backup`)
         LAST_BACKUP  time             Unix time of the newest backup that the sender knows.
     between any two nodes (`member_health`, `features.cluster.topology`)
-        PRESENT  ready, applied, tls_port   The sender runs. `tls_port` is 0 if it has none.
+        PRESENT  ready, applied, tls_port, http_port   The sender runs. A port is 0 if it has none.
         TOPOLOGY bytes                The sender's view of all shards, for a node that is loading.
     between any two nodes (`modules.shards.node.growth_check`)
         REQUEST_COUNTS  round, bytes  The sender's counts of the preflight check for sharding.

@@ -67,6 +67,24 @@ def test_nodes_ask_each_other_at_their_own_addresses(tmp_path: Path) -> None:
         cluster.close()
 
 
+@pytest.mark.slow
+def test_nodes_tell_each_other_their_http_ports(tmp_path: Path) -> None:
+    cluster = Cluster(parent=tmp_path, settings={**CALM, "http": {"enabled": True, "token": TOKEN}})
+    try:
+        for node in cluster.nodes:  # each file has only its own node's HTTP port
+            file = node.settings.config
+            file.write_text(re.sub(r"^http_port = .*$", "", file.read_text(), flags=re.M))
+        cluster.start()
+        first = settled(cluster).nodes[0]
+
+        def answers() -> list[str | None]:
+            return [each.get("id") for each in get(first, "/api/cluster", TOKEN).json["others"].values()]
+
+        wait_for(lambda: answers() == ["node2", "node3"], "the console reaches the other nodes")
+    finally:
+        cluster.close()
+
+
 @pytest.mark.smoke
 def test_changes_need_a_token(watched: Cluster, cluster: Cluster) -> None:
     follower = cluster.followers()[0]
