@@ -81,6 +81,7 @@ from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.wait import Waits
 from ironkv.replication.divergence.comparison import ReplicaComparison
+from ironkv.replication.divergence.lone_founder import LoneFounder
 from ironkv.replication.divergence.rollbacks import Rollbacks
 from ironkv.replication.leadership.automatic_transfer import AutomaticTransfer
 from ironkv.replication.members.feature_level import FeatureLevel
@@ -142,6 +143,7 @@ class Features:
         self.automatic_transfer = AutomaticTransfer(server.group, lambda: self.warm_up.is_active)
         self.lineage = Lineage(server.group)
         self.rollbacks = Rollbacks(server.group)
+        self.lone_founder = LoneFounder(server.group)
         self.stuck_writes = StuckWrites(server.group)
         self.info = Info(server)
         self.memory = NodeMemory(server)

@@ -67,6 +67,16 @@ def cluster(**of_node2: str) -> list[NodeStatus]:
     return well
 
 
+def test_founder_whose_settings_list_only_itself_is_reported_among_several_machines() -> None:
+    nodes = cluster()
+    nodes[0] = replace(nodes[0], info={**nodes[0].info, "raft_founds_alone": "1"})
+    assert wrong(nodes) == []
+    nodes[0] = replace(nodes[0], members=[{"id": name, "host": name, "online": 1} for name in IDS])
+    (finding,) = wrong(nodes)
+    assert (finding.level, finding.subject) == (Level.WARNING, "cluster")
+    assert "cluster.join" in finding.text
+
+
 def judged(nodes: list[NodeStatus]) -> list[Finding]:
     return judgment.judge(judgment.ClusterFacts(nodes))
 

@@ -104,10 +104,10 @@ def test_two_clusters_of_one_name(cluster: Cluster) -> None:
     cluster.nodes += others
     for node in others:
         node.start()
-    wait_for(lambda: "another cluster of the same name" in stray.log_tail(), "the clusters have met")
+    wait_for(lambda: stray.process() is None, "the second cluster exits")
+    assert repair.command("this node has founded") in stray.log_tail()
 
-    assert "separate clusters" in repair.run("ironkv doctor", options=f"-p {others[0].port}", status=2)
-    stray.stop()
+    repair.run("ironkv doctor", options=f"-p {others[0].port}", status=2)
     repair.run("ironkv export", {"DIR": stray.data_dir})
     assert b"astray" in (cluster.directory / "other.rdb").read_bytes()
     move_away(stray.data_dir)

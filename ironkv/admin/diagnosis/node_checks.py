@@ -39,8 +39,8 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
             checks = [_loading]
         else:
             checks = [
-                _membership, _replicas, _writes, _maxmemory, _storage, _progress, _followers, _standby,
-                _held_clients, _waits, _clients, _obstacles, _starts, _warm_up, _damage, _unpacking,
+                _membership, _founding, _replicas, _writes, _maxmemory, _storage, _progress, _followers,
+                _standby, _held_clients, _waits, _clients, _obstacles, _starts, _warm_up, _damage, _unpacking,
             ]  # fmt: skip
         for check in checks:
             for finding in check(node):
@@ -89,6 +89,16 @@ def _warm_up(node: NodeStatus) -> Iterator[Finding]:
     if work != "no" and not node.is_recovering:
         advice = "" if node.is_alone else ". Do not restart another node yet"
         yield trouble(WARM_UP, f"{node.id} is still {work} after its start{advice}")
+
+
+def _founding(node: NodeStatus) -> Iterator[Finding]:
+    # If all members share one machine, its replacement leaves no first cluster to conflict with.
+    if node.info.get("raft_founds_alone") == "1" and len({each.get("host") for each in node.members}) > 1:
+        yield warning(
+            "cluster",
+            f"the settings of {node.id} list no other member, so a replacement of its machine would found a "
+            "second, empty cluster. Set cluster.join to the address of another member, and restart the node",
+        )
 
 
 def _membership(node: NodeStatus) -> Iterator[Finding]:

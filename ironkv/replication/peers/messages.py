@@ -42,6 +42,8 @@ The messages are:
         READY_FOR_LEVEL  level          The highest feature level that the sender agrees to (`feature_level`).
     from the leader (`rollbacks`)
         ROLLED_BACK                     The receiver has lost entries that it had acknowledged.
+    from the leader (`lone_founder`)
+        CLAIM    cluster_id, host, port, cluster_port   This cluster has the receiver as a member there.
     from a leader that keeps stalling or has a full disk (`automatic_transfer`)
         OFFERS_WANTED                   Asks for an OFFER, whatever the receiver's priority is.
     between any two nodes (`barriers`)
@@ -135,6 +137,7 @@ LEADER: Final = 41
 COMMIT_WAIT: Final = 42
 OFFERS_WANTED: Final = 44
 ROLLED_BACK: Final = 45
+CLAIM: Final = 46
 AUDIT: Final = 48
 ARCHIVED: Final = 64
 ARCHIVE_TROUBLE: Final = 65
