@@ -77,6 +77,7 @@ producer = dict({_IMPATIENT})
 OF_DRAMATIQ: Final = dict(re.findall(r"(\w+)=(\d+)", code_of("celery.md", "Dramatiq")[0]))
 _OF_CELERY_WORKERS, _OF_CELERY_IN_THE_WEB = code_of("celery.md", "Celery")[:2]
 (_RQ_URL_OPTIONS,) = re.findall(r"rq worker --url '[^?']*(\?[^']*)'", section_of("celery.md", "RQ"))
+(_DRAMATIQ_URL_OPTIONS,) = re.findall(r'url="[^?"]*(\?[^"]*)"', section_of("celery.md", "Dramatiq"))
 
 _CELERY: Final = JOB_QUEUES["Celery"]._replace(worker=(*JOB_QUEUES["Celery"].worker, "--concurrency", "2"))
 _DRAMATIQ: Final = Application(
@@ -119,7 +120,13 @@ WORKLOADS: Final = {
     ),
     # Eight threads need more than half a minute for the backlog, so the fault meets it.
     "Dramatiq": Workload(
-        _DRAMATIQ, OF_DRAMATIQ, calls_per_s=2, job_s=1, fetch=16, in_hand=8, backlog=Order("job", 300, 100)
+        _DRAMATIQ,
+        OF_DRAMATIQ | {"WORKER_URL_OPTIONS": _DRAMATIQ_URL_OPTIONS},
+        calls_per_s=2,
+        job_s=1,
+        fetch=16,
+        in_hand=8,
+        backlog=Order("job", 300, 100),
     ),
     "BullMQ": Workload(JOB_QUEUES["BullMQ"], {"SETTINGS": code_of("celery.md", "BullMQ")[0]}, calls_per_s=4),
     "Django": Workload(
