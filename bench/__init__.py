@@ -10,6 +10,7 @@
     ways               the same through the proxy and through a follower
     durable            SET beside a replicated Redis with WAITAOF
     job_queues         CPU time and commits for a job of BullMQ, Celery and RQ
+    job_rates          Celery jobs per second that the cluster sustains behind the proxy, for the README
     proxy_connections  short connections through the proxy, and a failover with thousands of clients
     data_sets          memory for typical keys
     pauses             latency over time during a snapshot, mass expiry, UNLINK and FLUSHALL

@@ -22,6 +22,7 @@ from bench import (
     headline,
     history,
     job_queues,
+    job_rates,
     join_under_load,
     json_documents,
     key_sizes,
@@ -40,9 +41,9 @@ from bench.report import Report
 from ironkv.storage.disk_space import filesystem
 
 SECTIONS = (
-    "regression", "headline", "workloads", "ways", "durable", "jobs", "proxy", "memory", "pauses", "commands",
-    "sizes", "cost", "failover", "join", "replay", "connections", "json", "documents", "search", "limits",
-    "busy", "faults",
+    "regression", "headline", "workloads", "ways", "durable", "jobs", "rates", "proxy", "memory", "pauses",
+    "commands", "sizes", "cost", "failover", "join", "replay", "connections", "json", "documents", "search",
+    "limits", "busy", "faults",
 )  # fmt: skip
 NOT_IN_ALL = frozenset({"jobs", "faults"})
 """Sections that need the packages of the tests, and so are not a part of `all`."""
@@ -114,6 +115,8 @@ def _measure(
             report.durable = durable.measure(parent, report.rounds, 2_000 if quick else 20_000, log)
         case "jobs":
             report.jobs = job_queues.measure(parent, report.rounds, 10 if quick else 100, log)
+        case "rates":
+            report.rates = job_rates.measure(parent, report.rounds, 1.0 if quick else 5.0, log)
         case "proxy":
             report.proxy = proxy_connections.measure(parent, report.rounds, 200 if quick else 2_000, log)
         case "memory":

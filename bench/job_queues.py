@@ -29,9 +29,7 @@ INTERVAL_S: Final = 0.001
 """Pause of a producer after each job. A producer also waits while its worker lags behind."""
 BUSY_WORKERS: Final = 16
 BUSY_CELERY: Final = f"Celery, {BUSY_WORKERS} workers and producers"
-"""The load from which the capacity follows. It has the settings of docs/guides/celery.md."""
-PLANNED_CPU_MS: Final = 500
-"""CPU time in each second that a capacity may use. Latency rises steeply as the leader nears a full core."""
+"""The only load with the settings of docs/guides/celery.md."""
 
 Round: TypeAlias = Callable[[], int]
 """Runs some jobs, and returns their number."""
@@ -122,11 +120,6 @@ def _samples(queue: Queue, server: Server, rounds: int) -> list[tuple[float, flo
             cpu_ms = (server.cpu_us() - began_us) / 1000
             samples.append((cpu_ms / jobs, (last_index() - first_index) / jobs))
     return samples
-
-
-def capacity(cpu_ms: list[float]) -> list[float]:
-    """Return the jobs per second that half a core allows, from the CPU time of a job in each round."""
-    return [PLANNED_CPU_MS / each for each in cpu_ms]
 
 
 def answers(

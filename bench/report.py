@@ -20,6 +20,7 @@ from bench import (
     failover,
     headline,
     job_queues,
+    job_rates,
     json_documents,
     key_sizes,
     pauses,
@@ -62,6 +63,7 @@ class Report:
     ways: ways.Results = field(default_factory=dict)
     durable: dict[int, durable.Rates] = field(default_factory=dict)
     jobs: dict[str, job_queues.JobCosts] = field(default_factory=dict)
+    rates: job_rates.Curves = field(default_factory=dict)
     proxy: proxy_connections.ConnectionCosts | None = None
     memory: dict[str, data_sets.Sizes] = field(default_factory=dict)
     pauses: pauses.Latencies | None = None
@@ -135,6 +137,7 @@ class Report:
             *ways.answers(self.ways),
             durable.answers(self.durable),
             job_queues.answers(self.jobs, _median),
+            job_rates.answers(self.rates, _median),
             *(proxy_connections.answers(self.proxy, _median) if self.proxy else ()),
             json_documents.answers(self.documents),
             data_sets.answers(self.memory),
@@ -198,6 +201,7 @@ class Report:
             },
             "durable": {clients: asdict(rates) for clients, rates in self.durable.items()},
             "jobs": {name: asdict(costs) for name, costs in self.jobs.items()},
+            "rates": {kind: [*map(asdict, steps)] for kind, steps in self.rates.items()},
             "proxy": asdict(self.proxy) if self.proxy else None,
             "memory_bytes": {name: sizes._asdict() for name, sizes in self.memory.items()},
             "pauses_ms": pauses.plain(self.pauses) if self.pauses else None,

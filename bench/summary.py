@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Iterable, Sequence
-from statistics import median
+from statistics import fmean, median
 from typing import Final
 
 from bench import (
@@ -17,6 +17,7 @@ from bench import (
     failover,
     headline,
     job_queues,
+    job_rates,
     json_documents,
     pauses,
     plot,
@@ -33,6 +34,7 @@ PERFORMANCE_SECTIONS: Final = (
     "ways",
     "durable",
     "jobs",
+    "rates",
     "proxy",
     "memory",
     "pauses",
@@ -129,7 +131,9 @@ def blocks(report: Report) -> dict[str, str]:
         texts["durable"] = f"{_durable(report)}\n\n{with_ranges}"
     if report.jobs:
         texts["jobs"] = f"{_table(*job_queues.answers(report.jobs, _range))}\n\n{with_ranges}"
-        texts["capacity"] = _capacity(report.jobs[job_queues.BUSY_CELERY])
+    if report.rates:
+        texts["rates"] = f"{_table(*job_rates.answers(report.rates, _range))}\n\n{with_ranges}"
+        texts["capacity"] = _capacity(report)
     if report.proxy is not None:
         short, reconnections = proxy_connections.answers(report.proxy, _range)
         texts["short_connections"] = f"{_table(*short)}\n\n{without_redis}{ranges}"
@@ -179,9 +183,20 @@ def _cost(report: Report) -> str:
     )
 
 
-def _capacity(costs: job_queues.JobCosts) -> str:
-    own, other = (_range(job_queues.capacity(each), -1) for each in (costs.leader_ms, costs.redis_ms))
-    return f"**Half a core of the leader carries {own} Celery jobs a second.** Redis carries {other}."
+def _capacity(report: Report) -> str:
+    """Return the README's sentences on the highest rates that were sustained."""
+    kinds = (job_rates.WITHOUT_RESULTS, job_rates.WITH_RESULTS)
+    steps = [job_rates.highest(report.rates[kind]) for kind in kinds]
+    rates = [f"{min(step.offered, fmean(step.ironkv.jobs_per_s)):,.0f}" for step in steps]
+    own = _range((median(step.ironkv.core_percent) for step in steps), 0)
+    other = _range((median(step.redis.core_percent) for step in steps), 0)
+    typical = _range((median(step.ironkv.median_ms) for step in steps), 0)
+    worst = max(median(step.ironkv.p99_ms) for step in steps)
+    return (
+        f"**Three nodes and a proxy on {report.machine.cores} shared cores sustained {rates[0]} Celery jobs "
+        f"a second, or {rates[1]} with results.**\nThe leader used {own} % of a core, where Redis used "
+        f"{other} %. A `delay()` took {typical} ms, and 99 % took at most {worst:.0f} ms."
+    )
 
 
 def _applications(report: Report) -> str:

@@ -17,6 +17,7 @@ from bench import (
     failover,
     headline,
     job_queues,
+    job_rates,
     json_documents,
     pauses,
     proxy_connections,
@@ -101,7 +102,9 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     )
     report.faults.rounds[Fault.CUT, REDIS] = [Outcome(2_000, 1_500, 0, 4, 0.1), Outcome(900, 800, 1, 4, 0.2)]
     report.jobs = {"RQ, one worker": job_queues.JobCosts([12.0, 13.0], [2.6, 2.6], [16, 16])}
-    report.jobs[job_queues.BUSY_CELERY] = job_queues.JobCosts([4.0, 5.0], [1.0, 1.0], [1, 1])
+    carried = job_rates.Carried([100, 100], [50, 60], [4, 4], [20, 20])
+    steps = [job_rates.RateStep(offered, carried, carried) for offered in (50, 100, 200)]
+    report.rates = {job_rates.WITHOUT_RESULTS: steps, job_rates.WITH_RESULTS: steps[:1]}
     rounds = {proxy_connections.PLAIN: [proxy_connections.Sample(0.5, 0.6, 1.5)]}
     report.proxy = proxy_connections.ConnectionCosts(2_000, rounds, rounds)
     report.failover = failover.Pauses([0.3, 0.4, 0.9], [0.01], [0.01])
@@ -122,7 +125,8 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     assert labels[2:] == [*summary.readme_rows(report)]
     assert "| primary cut off | Redis | 800 to 1,500 | 0 to 1 | 4 | 0.1 to 0.2 s |" in pages[2]
     assert "| RQ, one worker | 12.0 to 13.0 ms | 2.60 ms | 16.0 |" in pages[1]
-    assert all("carries 100 to 120 Celery jobs a second.** Redis carries 500." in page for page in pages[:2])
+    assert "sustained 100 Celery jobs a second, or 50 with results.**" in pages[0]
+    assert "| without results | 200 | 100 | 50 to 60 % | 4.0 / 20 ms |" in pages[1]
     assert "| through the proxy | 0.5 ms | 0.6 ms | 1.5 s |" in pages[1]
     assert pages[1].count("| set of 300 integers |") == 1
     assert "| 94 kB | 8.0 ms | 0.6 ms | 2.0 ms |" in pages[3]
