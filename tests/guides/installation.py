@@ -131,6 +131,12 @@ class Installation:
         self.machines = machines
         self._prefix = prefix
         self.proxy_port = 6379
+        self._redis = ANY_REDIS.require().directory
+        """Folder with the programs of Redis."""
+        if not self._redis.is_relative_to("/usr"):  # a booted machine would not see them
+            self._redis = Path(
+                shutil.copytree(self._redis.parent, machines.shared / "redis", symlinks=True), "bin"
+            )
         for name in (*NODES, ADMIN):
             self.install_on(name)
         machines.run(ADMIN, "ln -s /opt/ironkv/bin/ironkv /usr/local/bin/")  # in place of pipx
@@ -143,18 +149,19 @@ class Installation:
         self.application = Application(machines)
 
     def start_redis(self) -> None:
-        server = f"{ANY_REDIS.require().program('server')} /var/lib/redis/redis.conf"
+        server = f"{self._redis}/redis-server /var/lib/redis/redis.conf"
         self.machines.run("node1", SERVICE.format(name="redis", command=server))
         self.machines.run("node1", "install -d -o redis /var/lib/redis")
         settings = (
             f"echo requirepass {REDIS_PASSWORD} | install -o redis /dev/stdin /var/lib/redis/redis.conf"
         )
         self.machines.run("node1", f"{settings}\nsystemctl start redis")
+        wait_for(lambda: ":6379" in self.machines.run("node1", "ss -ltn"), "Redis listens", pause=0.2)
 
     def install_on(self, name: str) -> None:
         """Install the package of IronKV, and the other packages that the guide names."""
         self.machines.run(name, f"cp -aT {self._prefix} /opt/ironkv\nchmod 755 /opt/ironkv")
-        self.machines.run(name, f"ln -sf {ANY_REDIS.require().program('cli')} /usr/local/bin/redis-cli")
+        self.machines.run(name, f"ln -sf {self._redis}/redis-cli /usr/local/bin/redis-cli")
         if name in MONITORS:
             prometheus = f"{PROMETHEUS.require()} --config.file=/etc/prometheus/prometheus.yml"
             prometheus += " --storage.tsdb.path=/var/lib/prometheus"

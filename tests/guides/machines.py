@@ -76,7 +76,7 @@ BOOTED = """\
 mkdir -p upper work root/{{etc/systemd/system,opt,root,srv,usr,var/lib}}
 cp -a /bin /lib /sbin $(ls -d /lib64 2>/dev/null) root/
 mount -t overlay overlay -o lowerdir=/usr,upperdir=upper,workdir=work root/usr
-cp -a /etc/{{alternatives,group,ld.so.cache,login.defs,nsswitch.conf,os-release,pam.d,passwd}} root/etc/
+cp -a /etc/{{alternatives,group,ld.so.cache,login.defs,nsswitch.conf,os-release,pam.d,passwd,ssl}} root/etc/
 cp {folder}/hosts root/etc/
 # Without an id, systemd would take this for the first boot, and enable every unit that is installed.
 systemd-id128 new >root/etc/machine-id
