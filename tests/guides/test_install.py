@@ -28,7 +28,7 @@ def network() -> Iterator[Machines]:
     ):
         link_to_checkout(running, running.shared / "installed")
         running.run("node1", f"cp -aT {running.shared}/installed /opt/ironkv && chmod 755 /opt/ironkv")
-        running.run("node1", f"{IRONKV} init node1 node2 node3 --maxmemory 64mb")
+        running.run("node1", f"{IRONKV} init node1 node2 10.0.0.3 --maxmemory 64mb")
         yield running
 
 
@@ -52,6 +52,7 @@ def test_nothing_changes_before_all_checks_have_passed(network: Machines) -> Non
         (f"head -c 3000 {from_pipe}", "not a complete bundle"),
         (f"sed s/noeviction/noevictian/ {from_pipe}", "a checksum is wrong"),
         (INSTALL.replace("node1", "node2"), "not an address of this machine"),
+        (f"{IRONKV} init node1 nod2 --dir typo && {IRONKV} install typo/node1.tar", "nod2 cannot be"),
         (f"{other} --maxmemory 100000gb && {IRONKV} install other/node1.tar", "too little for a maxmemory"),
         (f"{listener}\nuntil ss -ltn | grep -q :7001; do sleep 0.1; done\n{INSTALL}", "needs port 7001"),
         (f"chmod 700 /opt/ironkv\ntrap 'chmod 755 /opt/ironkv' EXIT\n{INSTALL}", "cannot run IronKV"),

@@ -22,7 +22,7 @@ import tomllib
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ironkv import exit_status
 from ironkv.admin.local.processes import port_is_free
@@ -164,18 +164,27 @@ def _check_machine(inventory: Inventory, installed: Inventory | None, *, is_behi
     for file in (*INSTALLED.glob("*.toml"), INSTALLED / "tools.env"):
         if file.exists():
             raise Refused(f"{file} was written by hand, so this machine may belong to another cluster")
-    if not (is_behind_nat or _is_this_machine(inventory.host)):
+    # A new node stores its list of founders, and would wait for a misspelled one even after a correction.
+    addresses = {host: _resolve(host) for host in inventory.hosts}
+    if not (is_behind_nat or _is_this_machine(addresses[inventory.host])):
         raise Refused(
             f"this bundle is for {inventory.host}, which is not an address of this machine "
             f"({socket.gethostname()}). If the other nodes do reach this machine there, add --behind-nat"
         )
 
 
-def _is_this_machine(host: str) -> bool:
+def _resolve(host: str) -> list[Any]:
+    """Return the result of `getaddrinfo` for a machine of the cluster."""
     try:
-        addresses = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)
+        return socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)
     except OSError as error:
-        raise Refused(f"{host} cannot be resolved on this machine: {error.strerror}") from None
+        raise Refused(
+            f"{host} cannot be resolved on this machine: {error.strerror}. Add it to DNS or /etc/hosts. If "
+            f"the name is wrong, run `ironkv init --remove {host}` with the right one"
+        ) from None
+
+
+def _is_this_machine(addresses: list[Any]) -> bool:
     for family, kind, _, _, target in addresses:
         # This sends nothing. A test with bind() would pass for any address under ip_nonlocal_bind.
         with contextlib.suppress(OSError), socket.socket(family, kind) as probe:
