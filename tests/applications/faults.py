@@ -11,6 +11,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
+import redis
+
 from ironkv.admin.local.proxy import accepts_connections
 from ironkv.testing import wait_for
 from tests.applications.stores import IronKV, Redis, Store
@@ -124,8 +126,12 @@ def _return_lagging_follower(store: IronKV, seconds: float) -> Iterator[None]:
     leader = store.cluster.wait_for_leader()
     lagging, other = store.cluster.followers(leader)
     lagging.kill()
-    for number in range(round(seconds * CATCH_UP_MBIT * 1e6 / 8 / 100_000)):
-        store.cluster.write("SET", f"missed:{number}", os.urandom(100_000))
+    count = round(seconds * CATCH_UP_MBIT * 1e6 / 8 / 100_000)
+    with redis.Redis(port=leader.port, socket_timeout=None) as client:
+        writes = client.pipeline(transaction=False)  # one at a time would outlast the applications' backlogs
+        for number in range(count):
+            writes.set(f"missed:{number}", os.urandom(100_000))
+        writes.execute()
     ports = [node.settings.cluster_port for node in store.cluster.nodes]
     other.kill()
     with store.network.throttling_ports(ports, CATCH_UP_MBIT):
