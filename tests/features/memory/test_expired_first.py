@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from ironkv.admin.client.connection import encode
 from ironkv.features.memory import headroom
+from ironkv.server.dry_runs import MeteredRequest
+from ironkv.state.commands.costs.model import Cost
 from tests.node.virtual import Cluster, VirtualNode
 from tests.purging import limit_purges
 
@@ -86,3 +89,25 @@ def test_the_writes_go_on_when_the_leader_changes(cluster: Cluster, full: Virtua
     cluster.elect(cluster.followers()[0].id)
     cluster.advance(200)
     assert not full.server.clients.gates
+
+
+def test_a_script_does_not_start_again_after_each_entry_that_frees_keys(
+    cluster: Cluster, full: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All other writes wait while the script runs, and each attempt gets only a few keys further."""
+    monkeypatch.setattr(headroom, "MARGIN_MIN", 0)
+    shortages: list[Cost] = []
+    lacks = MeteredRequest.lacks
+
+    def note(request: MeteredRequest, cost: Cost) -> None:
+        shortages.append(cost)
+        lacks(request, cost)
+
+    monkeypatch.setattr(MeteredRequest, "lacks", note)
+    limit_to(full, 1.01)
+    client = full.client()
+    script = b"for i = 1, 150 do redis.call('SETRANGE', i, 1000, 'x') end"
+    client.raw(encode([b"EVAL", script, b"0"]))
+    cluster.advance(500)
+    assert client.take() == [None]
+    assert len(shortages) == 1
