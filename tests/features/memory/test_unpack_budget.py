@@ -10,8 +10,10 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.features.memory import headroom, machine_memory, unpack_budget
 from ironkv.server import admission
+from ironkv.state.commands.costs import write_meter
 from ironkv.state.commands.costs.model import work_to_unpack
 from ironkv.state.keyspace import draft
+from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine import state_machine
 from ironkv.state.types.packing import PackedValue
 from tests.features.memory.test_counted_size import info
@@ -262,3 +264,31 @@ def test_a_transaction_whose_draft_outgrows_the_machine_gets_oom(
     slow_node.cluster.advance(1_100)
     assert "OOM command not allowed: a node has too little free memory" in go_round(slow_node, "transaction")
     assert slow_node.client().ask("LLEN k0") == [300]
+
+
+@pytest.mark.parametrize("write", ["LPOP k{}", "LREM k{} 0 missing"])
+@pytest.mark.parametrize("is_full", [False, True])
+def test_a_draft_may_unpack_more_than_writes_may_add(
+    slow_node: VirtualNode, monkeypatch: pytest.MonkeyPatch, write: str, is_full: bool
+) -> None:
+    """Outside a container, writes get a quarter of the free memory, and unpacked values get half of it."""
+    client = slow_node.client()
+    client.ask("MEMORY PURGE", "CONFIG SET limits.max_write_work_ms 30")
+    sizes = [0]
+    structure_of = Keyspace.structure_of
+
+    def growing(keyspace: Keyspace, value: PackedValue) -> Any:
+        structure = structure_of(keyspace, value)
+        sizes.append(structure.size_bytes())
+        return structure
+
+    monkeypatch.setattr(Keyspace, "structure_of", growing)
+    monkeypatch.setattr(slow_node.features.memory, "process_bytes", lambda: sum(sizes))
+    monkeypatch.setattr(write_meter, "HELD_FREE", 0)
+    monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: FEEDS * FEED_BYTES // 2)
+    slow_node.cluster.advance(1_100)
+    if is_full:
+        monkeypatch.setattr(machine_memory, "until_full", lambda unused: -sum(sizes) or 1 << 30)
+    client.send("MULTI", *map(write.format, range(FEEDS)), "EXEC")
+    slow_node.cluster.advance(500)
+    assert ("OOM" in str(client.take()[-1])) == is_full
