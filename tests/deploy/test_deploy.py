@@ -44,7 +44,9 @@ def test_each_compose_service_is_a_node_of_the_cluster(name: str) -> None:
     service = services()[name]
     assert service["command"] == ["--config", "/etc/ironkv/cluster.toml"]
     given = {
-        name: re.sub(r"\$\{\w+:-(.*)\}", r"\1", text or "") for name, text in service["environment"].items()
+        name: re.sub(r"\$\{\w+:-(.*)\}", r"\1", text)
+        for name, text in service["environment"].items()
+        if text is not None  # such a variable is passed on only if it is set
     }
     environment = {**image_environment(), **given}
     wanted = {name: text for name, text in environment.items() if ":?" in text}
@@ -59,6 +61,7 @@ def test_each_compose_service_is_a_node_of_the_cluster(name: str) -> None:
     with pytest.raises(config.ConfigError, match=r"cluster.secret = .* listens on 0\.0\.0\.0"):
         sources.load(["--config", str(DOCKER / "cluster.toml")], environment)
     assert settings.forwards, "clients of this machine need not find the leader"
+    assert service["environment"]["IRONKV_CLUSTER_HOLD_FEATURE_LEVEL"] is None, "an upgrade sets it in .env"
     assert service["restart"] == "unless-stopped", "on-failure would not start it after a reboot"
     assert settings.node.id == name == service["hostname"]
     assert (settings.server.bind, settings.server.port) == ("0.0.0.0", 6379)
