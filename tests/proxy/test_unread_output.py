@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.proxy.core import SUBSCRIBING_MAX_S
 from tests.node.virtual import Client, Cluster, Maker
 from tests.proxy.test_client_limits import MEGABYTE, configure
 from tests.proxy.virtual import Application, VirtualProxy
@@ -151,3 +152,17 @@ def test_a_stranger_is_paused_in_spite_of_a_subscribe(proxy: VirtualProxy) -> No
     stranger.connection.pause_writing()
     stranger.raw(1_000 * encode(["SUBSCRIBE", "a"]))
     assert stranger.connection.unsent_bytes == 0
+
+
+def test_a_paused_former_subscriber_holds_up_no_write(proxy: VirtualProxy, app: Application) -> None:
+    writer = proxy.client()
+    app.ask("SUBSCRIBE a")
+    app.end.pause_reading()
+    writer.ask(b"PUBLISH a " + LARGE)
+    app.send("SUBSCRIBE b", "UNSUBSCRIBE")
+    assert writer.ask("SET k v") == [b"OK"]
+
+    # Its next SUBSCRIBE counts as new, so a write that follows immediately waits for it.
+    proxy.cluster.advance(1000 * SUBSCRIBING_MAX_S)
+    app.end.write(encode(["SUBSCRIBE", "c"]))
+    assert writer.ask("PUBLISH c result") == [1]
