@@ -33,6 +33,7 @@ class End:
         """Returns the maximum bytes of the next chunk."""
         self._arriving: deque[bytes | None] = deque()
         """Unread chunks. An empty one is the end of the stream, and None the peer's close."""
+        self._delay: Post | None = None
         self._unread = 0
         self._high = 1 << 62
         self._is_reading = True
@@ -131,7 +132,17 @@ class End:
         self._arriving = deque(each for each in self._arriving if not each)
         self._unread = 0
 
+    def delay(self, post: Post) -> None:
+        """Let all further chunks arrive only when `post` runs their delivery, as over a congested path."""
+        self._delay = post
+
     def _take(self, data: bytes | None) -> None:
+        if self._delay is None:
+            self._arrive(data)
+        else:
+            self._delay(lambda: self._arrive(data))
+
+    def _arrive(self, data: bytes | None) -> None:
         if self.is_open:
             self._arriving.append(data)
             self._unread += len(data or b"")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from tests.proxy.test_subscriptions import counts, links_at
@@ -57,6 +59,24 @@ def test_a_stalling_follower_delays_no_write(
     assert counts(cluster, "2.2") == {0 if unsubscribes else 1}
     assert len(links_at(cluster)) == 2
     assert slow not in links_at(cluster)
+
+
+def test_a_late_follower_is_replaced_although_its_messages_keep_arriving(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    cluster = proxy.cluster
+    writer = proxy.client()
+    publisher = cluster.leader().client()
+    app.ask("SUBSCRIBE news")
+    proxy.ends_to("node1")[-1].delay(lambda work: cluster.at(400, work))
+    for number in range(100):
+        cluster.at(20 * number, partial(publisher.send, f"PUBLISH news {number}"))
+    cluster.advance(500)
+    assert send_task(proxy, app, writer, "first") <= 150
+    assert send_task(proxy, app, writer, "second") <= 25
+    cluster.advance(1_500)
+    assert links_at(cluster) == ["node2", "node3"]
+    assert [int(each[2]) for each in app.take() if each[1] == b"news"] == [*range(100)]
 
 
 def test_a_slow_follower_is_not_chosen_again_after_a_quiet_time(

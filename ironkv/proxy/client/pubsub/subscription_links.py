@@ -501,7 +501,7 @@ class SubscriptionLinks:
             self._late_at = [(node, at) for node, at in self._late_at if now - at < LATE_MEMORY_S]
         for link in late:
             patience_s = LATE_S * 2 ** sum(node == link.node for node, _ in self._late_at)
-            if min(now - self._late_since, link.silent_s) >= patience_s:
+            if min(now - self._late_since, link.unconfirmed_s) >= patience_s:
                 self._late_at.append((link.node, now))
                 self._drop(link, "too slow")
 
