@@ -197,6 +197,8 @@ class Rejection(NamedTuple):
     """The file, the cause and the remedy."""
     is_certain: bool
     """False if the certificate may still work: the other nodes may trust another CA, or use another name."""
+    cause: str
+    """The cause alone, in OpenSSL's words if it has found it."""
 
 
 def peer_rejection(files: Files, *wanted: str) -> Rejection | None:
@@ -225,6 +227,7 @@ def peer_rejection(files: Files, *wanted: str) -> Rejection | None:
                 f"the other nodes would reject {own.setting} {own.path}: it is not for "
                 f"{' or '.join(wanted)}. Use a certificate for the node's id or host",
                 is_certain=False,
+                cause="it is for another name",
             )
     return None
 
@@ -251,6 +254,7 @@ def _explain(error: ssl.SSLError, files: Files, *, as_client: bool) -> Rejection
     return Rejection(
         f"the other nodes would reject {own.setting} {own.path}: {cause}. {remedy}",
         is_certain=code == _INVALID_PURPOSE,
+        cause=cause,
     )
 
 

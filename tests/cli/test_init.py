@@ -21,6 +21,7 @@ from ironkv.cli.production import bundle, credentials, init, inventory
 from ironkv.config import sources
 from ironkv.storage.directory import replacing
 from ironkv.system import tls
+from tests.programs import OPENSSL
 
 pytestmark = pytest.mark.system  # certificates have the real time
 
@@ -95,6 +96,40 @@ def test_bundle_has_valid_settings_and_a_certificate_for_its_host(host: str) -> 
     settings = sources.load([bundle.SETTINGS], {})
     assert settings.cluster.nodes[0].id == settings.node.id
     assert tls.peer_rejection(tls.Files("node.pem", "node.pem", "ca.pem"), host) is None
+
+
+def make_own_ca(key: Path, certificate: Path, options: str = "") -> None:
+    request = "req -x509 -config /dev/null -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    is_ca = "-addext basicConstraints=critical,CA:TRUE -addext keyUsage=keyCertSign"
+    words = f"{request} {is_ca} -subj /CN={certificate.stem} -keyout {key} -out {certificate} {options}"
+    subprocess.run([OPENSSL.require(), *words.split()], check=True, capture_output=True)
+
+
+def assert_certificate_works(host: str) -> None:
+    for name, content in bundle_of(host).items():
+        Path(name).write_bytes(content)
+    assert tls.peer_rejection(tls.Files("node.pem", "node.pem", "ca.pem"), host) is None
+
+
+def test_own_ca_may_derive_its_key_identifier_in_any_way() -> None:
+    run(*NODES)
+    make_own_ca(FOLDER / "ca.key", FOLDER / "ca.pem", f"-addext subjectKeyIdentifier={'ab' * 20}")
+    assert run() == 0
+    assert_certificate_works("node1")
+
+
+def test_own_intermediate_ca_needs_its_root(capsys: pytest.CaptureFixture[str]) -> None:
+    run(*NODES)
+    make_own_ca(Path("root.key"), Path("root.pem"))
+    make_own_ca(FOLDER / "ca.key", FOLDER / "ca.pem", "-CA root.pem -CAkey root.key")
+    before = snapshot()
+    assert run() == exit_status.FATAL_ERROR
+    assert "issuer certificate" in capsys.readouterr().err
+    assert snapshot() == before
+
+    (FOLDER / "ca.pem").write_bytes(before["ca.pem"] + Path("root.pem").read_bytes())
+    assert run() == 0
+    assert_certificate_works("node1")
 
 
 def test_second_run_renews_only_the_certificates() -> None:

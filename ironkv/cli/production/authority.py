@@ -69,16 +69,23 @@ class Authority:
             alternative = x509.DNSName(host)
         # A node is also the client of the other nodes.
         usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
-        issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
         certificate = (
             _begin(_name(host[:64]), self._certificate.subject, key, CERTIFICATE_LIFE)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(x509.SubjectAlternativeName([alternative]), critical=False)
             .add_extension(usage, critical=False)
-            .add_extension(issuer, critical=False)  # Python 3.13 and newer require this one
+            .add_extension(self._identifier(), critical=False)  # Python 3.13 and newer require this one
             .sign(self._key, hashes.SHA256())
         )
         return certificate.public_bytes(serialization.Encoding.PEM) + _pem_of(key)
+
+    def _identifier(self) -> x509.AuthorityKeyIdentifier:
+        """Return the id by which OpenSSL finds this CA. Programs differ in how they derive it from a key."""
+        try:
+            own = self._certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
+        except x509.ExtensionNotFound:
+            return x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
+        return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own.value)
 
 
 def _begin(

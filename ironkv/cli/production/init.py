@@ -14,6 +14,7 @@ import os
 import re
 import secrets
 import shlex
+import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -47,6 +48,7 @@ from ironkv.cli.production.node_file import (
 from ironkv.config.settings import Settings
 from ironkv.config.validation import value_at
 from ironkv.storage.directory import replacing
+from ironkv.system import tls
 from ironkv.system.units import size
 
 DEFAULT_FOLDER: Final = Path("ironkv-production")
@@ -171,11 +173,14 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
     files |= inventory.shell_files(folder)
     files |= _prometheus_files(hosts, settings, trusted)
     for host, tree in trees.items():
+        certificate = authority.issue(host)
+        if before.hosts:  # the operator may have replaced the CA
+            _check_certificate(folder, certificate, host)
         files[_bundle_name(host)] = bundle.pack(
             {
                 INVENTORY: inventory._replace(host=host).encode(),
                 bundle.SETTINGS: (HEADING + tomlkit.dumps(tree)).encode(),
-                CERTIFICATE: authority.issue(host),
+                CERTIFICATE: certificate,
                 AUTHORITY: _only_certificates(trusted),
                 ADMIN_SECRET: f"{passwords['admin']}\n".encode(),
                 bundle.CREDENTIALS: files[bundle.CREDENTIALS] if settings.archive.url else b"",
@@ -264,6 +269,22 @@ def _credentials(folder: Path, options: argparse.Namespace) -> dict[str, str]:
     if options.archive:
         stored |= credentials.from_environment(options.archive, os.environ)
     return credentials.portable(stored)
+
+
+def _check_certificate(folder: Path, certificate: bytes, host: str) -> None:
+    """Check that the other nodes would accept a machine's certificate. Raises Refused, OSError."""
+    # OpenSSL loads a key only from a file.
+    with tempfile.NamedTemporaryFile(dir=folder) as file:
+        file.write(certificate)
+        file.flush()
+        rejection = tls.peer_rejection(tls.Files(file.name, file.name, str(folder / AUTHORITY)), host)
+    if rejection is not None:
+        raise Refused(
+            f"the nodes would reject the certificate that {folder / AUTHORITY_KEY} issues for {host}: "
+            f"{rejection.cause}. {AUTHORITY} must have the certificate of a CA that may issue it, and those "
+            "of all CAs above that one",
+            exit_status.FATAL_ERROR,
+        )
 
 
 def _only_certificates(trusted: bytes) -> bytes:
