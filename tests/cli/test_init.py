@@ -253,6 +253,17 @@ def test_tools_connect_from_the_folder(monkeypatch: pytest.MonkeyPatch) -> None:
     assert (other.user, other.password) == ("monitor", "its own")
 
 
+def test_password_of_one_cluster_is_not_sent_to_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    run(*NODES)
+    run("test1", "--dir=staging")
+    monkeypatch.setenv("IRONKV_ENDPOINTS", "node1:7000,node2:7000,node3:7000")
+    monkeypatch.setenv("IRONKV_USER", "admin")
+    monkeypatch.setenv("IRONKV_PASSWORD", "of production")
+    (staging,) = endpoints_from(parse(["status", "--dir=staging"]))
+    assert (staging.user, staging.password) == ("admin", Path("staging/admin.secret").read_text().strip())
+    assert endpoints_from(parse(["status", f"--dir={FOLDER}"]))[0].password == "of production"
+
+
 def test_other_commands_do_not_load_cryptography() -> None:
     code = "import sys, ironkv.cli.parser as p; p.build_parser(); sys.exit('cryptography' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)

@@ -30,7 +30,8 @@ ENVIRONMENT = """\
 
 With `--dir` and the folder of `ironkv init`, a command connects as `admin`, unless you name another user. \
 On a machine that `ironkv install` has set up, so does a command of root that has neither an address nor \
-`IRONKV_ENDPOINTS`.
+`IRONKV_ENDPOINTS`. If that variable lists other nodes than the folder, the login in the environment is \
+ignored.
 
 Otherwise set these variables once, and every command connects to the same cluster without further options:
 

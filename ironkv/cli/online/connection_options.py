@@ -221,6 +221,9 @@ def endpoints_from(options: argparse.Namespace) -> list[Access]:
     if is_installed and not (folder or has_address or given.endpoints):
         folder = inventory.INSTALLED
     if folder is not None and (listed := inventory.Inventory.read(folder)) and listed.hosts:
+        # The shell may have loaded the `tools.env` of another cluster, whose password must not be sent here.
+        if "user" not in options and os.environ.get(ENDPOINTS, "") not in ("", listed.endpoints):
+            given.user = ""
         # A password without a user may be in the environment for another server, such as the old Redis.
         if not (given.user or given.askpass or "password" in options):
             password = inventory.read_secret(folder / inventory.ADMIN_SECRET)
