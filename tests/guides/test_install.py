@@ -83,7 +83,16 @@ def test_second_run_completes_the_first_and_keeps_what_is_not_its_own(network: M
     assert network.run("node1", "cat /run/ironkv*.pid") == pids
     assert network.run("node1", f"cat {own}") == "IRONKV_RAFT_PRIORITY=1\n"
 
-    network.run("node1", f"systemctl stop ironkv@node1\n{IRONKV} init node1 node2 --dir other")
+    # With a new port, or with a corrected host name, this node would never find the others.
+    copy = "cp -aT ironkv-production copy"
+    install_copy = f"{IRONKV} install copy/node1.tar"
+    new_port = f"{copy} && sed -i s/7001/7101/ copy/settings.toml && {IRONKV} init --dir copy"
+    assert "a rolling restart cannot change" in network.attempt("node1", f"{new_port} && {install_copy}")[1]
+    network.run("node1", "grep -q 'port = 7001' /etc/ironkv/node1.toml && systemctl stop ironkv@node1")
+    corrected_name = f"{copy} && {IRONKV} init 10.0.0.4 --remove 10.0.0.3 --dir copy"
+    assert_refused(network, f"{corrected_name} && {install_copy}", "still waits for 10.0.0.3")
+
+    network.run("node1", f"{IRONKV} init node1 node2 --dir other")
     assert_refused(network, f"{IRONKV} install other/node1.tar", "belongs to another cluster")
     assert_refused(network, f"{INSTALL.replace('node1', 'node2')} --behind-nat", "this machine is node1")
     assert "ironkv@node1 still runs" not in network.run("node1", INSTALL)

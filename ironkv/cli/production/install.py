@@ -44,6 +44,7 @@ from ironkv.cli.production.node_file import CERTIFICATE, OWN_SETTINGS, checked
 from ironkv.config.settings import Settings
 from ironkv.storage.directory import replacing
 from ironkv.storage.disk_space import NETWORK, filesystem
+from ironkv.storage.high_water import HighWaterMark
 from ironkv.system import cgroups, x509
 from ironkv.system.process_info import port_holder
 from ironkv.system.units import size
@@ -115,7 +116,9 @@ def run(options: argparse.Namespace) -> int:
     _check_programs(settings)
     _check_memory(settings)
     _check_data_directory(DATA / node_id(inventory.host), settings)
-    if not pids[node]:
+    if pids[node]:
+        _check_same_ports(settings, node)
+    else:
         ports = (settings.server.port, settings.cluster.port, settings.http.port)
         _check_ports({*ports}, "the node", f"change the port in {OWN_SETTINGS}, and run `ironkv init` again")
     held = _proxy_ports(installed) if installed and pids[PROXY] else set()
@@ -245,6 +248,7 @@ def _check_data_directory(directory: Path, settings: Settings) -> None:
     try:
         identity = json.loads(file.read_bytes())
         owner = identity["node"], identity["cluster"]
+        dropped = {*identity.get("members", ())} - {each.id for each in settings.cluster.nodes}
     except (ValueError, KeyError, TypeError):
         raise Refused(f"{file} is damaged: see docs/guides/repair.md", exit_status.FATAL_ERROR) from None
     if owner != (settings.node.id, settings.cluster.name):
@@ -252,6 +256,29 @@ def _check_data_directory(directory: Path, settings: Settings) -> None:
             f"{directory} has the data of {owner[0]} in the cluster {owner[1]}, but the bundle is for "
             f"{settings.node.id} in the cluster {settings.cluster.name}. Correct `ironkv init --name`, or "
             "move the directory away"
+        )
+    # A directory keeps the members of its first start until its log names others. Without a first write to
+    # the log, the node would wait forever for the vote of a machine whose name was a typo.
+    if dropped and HighWaterMark(directory / "journal").read() is None:
+        raise Refused(
+            f"{settings.node.id} has never had a leader, and its data directory still waits for "
+            f"{' and '.join(sorted(dropped))}. Run `systemctl stop ironkv@{settings.node.id}`, move "
+            f"{directory} away, and install the bundle again"
+        )
+
+
+def _check_same_ports(settings: Settings, node: str) -> None:
+    """Check that a running node keeps its ports. After a rolling restart, the others would not find it."""
+    try:
+        old = tomllib.loads((INSTALLED / f"{settings.node.id}.toml").read_text("utf-8"))
+        ports = old["server"]["port"], old["cluster"]["port"]
+    except (FileNotFoundError, ValueError, KeyError, TypeError):  # the bundle will repair this file
+        return
+    if ports != (settings.server.port, settings.cluster.port):
+        raise Refused(
+            f"{node} runs on the ports {ports[0]} and {ports[1]}, which a rolling restart cannot change. "
+            f"Restore them in {OWN_SETTINGS} and run `ironkv init` again, or stop all nodes first: see "
+            "docs/guides/members.md#change-all-addresses"
         )
 
 
