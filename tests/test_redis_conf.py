@@ -232,7 +232,7 @@ def test_rewrite_writes_a_directive_of_redis_or_nothing(key: str) -> None:
         added = rewritten("dir d\n", {key: value}).removeprefix("dir d\n")
     except CommandError:
         assert FILE.read_text() == "dir d\n"
-        assert key.startswith(("snapshot.", "slowlog.", "limits.", "journal.", "raft."))
+        assert key.startswith(("snapshot.", "slowlog.", "limits.", "journal.", "raft.", "cluster."))
     else:
         assert "." not in added.split()[0]
 

@@ -51,6 +51,7 @@ OFFLINE = {
     "archive verify": "file:///dev/null/archive", "archive delete": "file:///dev/null/archive --history 1 -y",
     "archive accept": "file:///dev/null/archive --history 1",
     "config print": "junk", "config convert": "junk new", "relocate": "junk",
+    "init": "a b c --dir new", "install": "junk --dry-run",
 }  # fmt: skip
 LINES = {name: f"{words} -p {{port}}" for name, words in ONLINE.items()} | OFFLINE
 VALUES = (

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -51,7 +50,7 @@ def test_process_is_recognized_under_any_name_and_time_zone(
         monkeypatch.setattr(processes, "IS_LINUX", False)
         monkeypatch.setattr(process_info, "IS_LINUX", False)
     program = tmp_path / os.fsdecode(LATIN_1)
-    program.symlink_to(shutil.which("cat") or "")
+    program.symlink_to("/bin/cat")
     with subprocess.Popen(["cat"], executable=program, stdin=subprocess.PIPE) as child:
         monkeypatch.setenv("TZ", "AAA-9")
         process = processes.Process.seen(child.pid)

@@ -48,7 +48,7 @@ class UnpackBudget:
         self._scheduler = group.scheduler
         self._measured_size = 0
         """Size of the process at the last measurement, or 0 if the next call of `follow` must measure."""
-        group.keyspace.time_unpacking_with(clock.cpu_s)
+        group.keyspace.counters.time_with(lambda: clock.cpu_s())
 
     def follow(self) -> None:
         """Call `fit` if the process has grown, or if the last call has left collections to compress."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from msgspec import Struct
 
 
@@ -10,6 +12,11 @@ class KeyspaceCounters(Struct):
 
     changes: int = 0
     """Changes that commands have made to keys. A script compares it to learn whether a write did anything."""
+    ttls_set: int = 0
+    """Deadlines that the current entry has given to keys and hash fields, new or not.
+
+    This decides how many expired keys the entry frees, so every way to set a deadline must count alike.
+    """
     expired: int = 0
     """Expired keys that were removed."""
     expired_fields: int = 0
@@ -29,6 +36,12 @@ class KeyspaceCounters(Struct):
     """Memory of the structures that unpacking has built."""
     over_budget: int = 0
     """Unpacked collections that were compressed again, because they exceeded the budget."""
+    cpu_clock: Callable[[], float] = float
+    """Returns the CPU time in seconds. The state reads no clock itself, so it is 0 until `time_with`."""
+
+    def time_with(self, cpu_clock: Callable[[], float]) -> None:
+        """Set `cpu_clock`."""
+        self.cpu_clock = cpu_clock
 
     def reset(self) -> None:
         """Reset the counters that INFO shows, for CONFIG RESETSTAT.

@@ -296,6 +296,7 @@ def test_contents_announce_the_memory_of_their_next_columns(client: Client) -> N
         expected = contents.size_bytes + contents.growth_bytes
         contents.put(b"wide:%d" % number, value)
         assert contents.size_bytes < expected + 3_000
+    client.ask("FT.DROPINDEX wide")  # the node has not counted what the test has put there
 
 
 def test_a_write_notes_its_key_once_however_often_a_prefix_is_repeated(
