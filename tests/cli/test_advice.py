@@ -11,6 +11,7 @@ import io
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -201,6 +202,8 @@ def test_the_doctors_recover_command_runs_in_another_directory(
     with Cluster(2, parent=tmp_path / "with space") as cluster:
         survivor, lost = cluster.nodes
         lost.kill()
+        shutil.rmtree(lost.data_dir)  # while a node is merely down, the doctor only says to start it
+        lost.start()
         found: list[str] = []
 
         def is_advised() -> bool:
