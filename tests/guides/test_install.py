@@ -69,6 +69,7 @@ def test_nothing_changes_before_all_checks_have_passed(network: Machines) -> Non
 def test_second_run_completes_the_first_and_keeps_what_is_not_its_own(network: Machines) -> None:
     own = "/etc/ironkv/node1.env"
     network.run("node1", f"mkdir /etc/ironkv && echo IRONKV_RAFT_PRIORITY=1 > {own}")
+    network.run("node1", "useradd --system --no-user-group ironkv")  # as Debian's `adduser --system` does
     network.run("node1", "ln -s nowhere /etc/ironkv/generated")  # so the run fails halfway
     assert network.attempt("node1", INSTALL)[0] != 0
     network.run("node1", "test -e /etc/ironkv/node1.toml && rm /etc/ironkv/generated")

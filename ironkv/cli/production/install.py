@@ -345,6 +345,10 @@ def _same_to_running_node(old: bytes | None, new: bytes) -> bool:
 
 def _changes(files: list[_WantedFile], pids: dict[str, str]) -> Iterator[_PlannedChange]:
     try:
+        grp.getgrnam(USER)
+    except KeyError:  # Debian's `adduser --system` creates a user without a group
+        yield _PlannedChange(f"create the group {USER}", partial(_run, "groupadd", "--system", USER))
+    try:
         pwd.getpwnam(USER)
     except KeyError:
         yield _PlannedChange(f"create the user {USER}", _create_user)
@@ -395,7 +399,6 @@ def _install(file: _WantedFile, outdated_pid: str) -> None:
 
 
 def _create_user() -> None:
-    _run("groupadd", "--system", "--force", USER)
     _run("useradd", "--system", "--gid", USER, "--home-dir", str(DATA), "--shell", "/usr/sbin/nologin", USER)
 
 
