@@ -162,7 +162,7 @@ def test_when_a_majority_is_lost_for_good(cluster: Cluster, name: str, differs: 
         lost.kill()
     wait_for(lambda: cluster.leader() is None, "no node leads")
     found = " ".join(shell(f"ironkv doctor -p {node.port}", cluster.directory, status=2).split())
-    assert "ironkv recover" in found
+    assert "see docs/guides/repair.md" in found
     assert "relocate" not in found, "settings that lack a replacement are no sign of a move"
     node.kill()
     if differs:

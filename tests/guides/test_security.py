@@ -105,7 +105,7 @@ def test_certificates_and_their_authority_are_replaced(
     new = trustme.CA()
     deployment = Deployment(tmp_path, style, old, stack)
     renewal = Section("security.md", "Renew a certificate", tmp_path)
-    assert "Replace the certificate and key files" in renewal.text
+    assert "replace the certificate and key files" in renewal.text
     replacement = Section("security.md", "Replace the certificate authority", tmp_path)
     assert "\n3. " in replacement.text
     assert "\n4. " not in replacement.text
