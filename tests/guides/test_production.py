@@ -233,7 +233,7 @@ def add_and_remove_a_machine(site: Installation) -> None:
     commands, _ = blocks_of("members.md", "Add a node")
     assert commands.splitlines()[-1] in site.run(commands)  # `ironkv init` prints the same command
     site.run(f"until ironkv members | grep '{SPARE}.* voter'; do sleep 1; done")
-    site.check_doctor()
+    assert "use an odd number" in site.attempt("ironkv doctor")[1]
     site.run(f"ironkv members transfer {SPARE}")
     site.check_orders()
     section = "members.md", "Remove a node"
