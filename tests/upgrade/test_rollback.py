@@ -148,9 +148,9 @@ def test_rollback_loses_no_write_and_causes_no_error(tmp_path: Path, previous: E
             run(new_client, [["RENAME", f"{{c}}{names[-1]}:{k}", f"{{c}}{moved}:{k}"] for k in COLLECTIONS])
             add_collections(new_client, names[-1])
             names.append(moved)
-            for client in (old_client, new_client):
-                log_withheld_replies(client)
             expire_a_burst(cluster, new_client)
+            for client in (old_client, new_client):  # last, so that no snapshot trims these entries
+                log_withheld_replies(client)
 
         first, second, third = cluster.nodes
         make_leader(cluster, third)
