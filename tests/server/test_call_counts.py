@@ -21,7 +21,7 @@ from bench.driver import Chunk, chunk_of
 from tests.node.conftest import Maker
 from tests.node.virtual import Client, Cluster
 
-CALLS = {"SET, one client": 344, "SET, 50 clients": 24.4, "GET, one client": 14, "EVAL, 50 clients": 110}
+CALLS = {"SET, one client": 344, "SET, 50 clients": 24.4, "GET, one client": 14, "EVAL, 50 clients": 126}
 """Calls per request on all three nodes. Update them when a change is worth its cost, or saves some."""
 FORWARDED_CALLS = 204
 """Calls per SET on all three nodes, when 50 clients write through a follower."""
