@@ -341,10 +341,8 @@ class Leader:
             progress.recovering_since = 0
             self._go_on_changing(now)  # the change waited for this
         if reply.match is None:
-            # Version 0.7.0 rejects an Append of an earlier term without a hint, but with that term's round.
-            round_number = reply.round if reply.hint_index else 0
             next_before = progress.next
-            progress.rejected(self._log.last_with_term_up_to(reply.hint_term, reply.hint_index), round_number)
+            progress.rejected(self._log.last_with_term_up_to(reply.hint_term, reply.hint_index), reply.round)
             if progress.next < next_before:
                 self.delivery.on_loss(reply.sender)
         elif progress.flow is PROBE and (agreed := max(reply.match, progress.next - 1)) < self.first_of_term:

@@ -65,7 +65,7 @@ def test_the_follower_helps_to_elect_no_leader_until_it_has_recovered(
 def test_a_follower_that_ignores_the_message_counts_for_nothing(
     cluster: Cluster, leader: VirtualNode
 ) -> None:
-    """A node of version 0.7.0 does so."""
+    """The leader must be safe for as long as its message has not arrived."""
     follower, other = cluster.followers()
     del roll_back(cluster, follower.id).group.channel._handlers[messages.ROLLED_BACK]
     cluster.advance(500)
@@ -83,7 +83,7 @@ def test_late_rejections_prove_nothing(cluster: Cluster, leader: VirtualNode) ->
     leader.client().ask("SET k v")
     cluster.advance(200)
     of_this_term = AppendReply(follower.id, leader.id, term, sent_round, None, 1, term)
-    of_an_earlier_term = AppendReply(follower.id, leader.id, term, 1_000, None)
+    of_an_earlier_term = AppendReply(follower.id, leader.id, term, 0, None)
     leader.driver.received([of_this_term, of_an_earlier_term], cluster.now)
     cluster.advance(500)
     assert leader.features.rollbacks.recent() == []

@@ -193,7 +193,7 @@ def test_a_follower_reads_at_the_time_of_the_leader(cluster: Cluster) -> None:
 def test_a_follower_waits_if_the_leader_ignores_its_request(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, logs_ticks: bool
 ) -> None:
-    """A leader of an earlier version does so."""
+    """The request may also be lost with its connection."""
     leader = cluster.leader()
     client = cluster.followers()[0].client()
     monkeypatch.setattr(leader.server.ticks, "_on_request", lambda time_ms: None)

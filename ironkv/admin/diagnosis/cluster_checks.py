@@ -206,7 +206,7 @@ def _how_to_recover(up: Sequence[NodeStatus]) -> str:
         )
     if best.is_recovering:
         return f"restore a backup, because {best.id} has started without its data"
-    directory = shlex.quote(best.info.get("host_data_dir", "DIR"))  # version 0.7.0 does not report it
+    directory = shlex.quote(best.info.get("host_data_dir", "DIR"))
     return (
         f"stop {best.id}, run `ironkv recover {directory} --into {directory}-new --cluster NEW_NAME`, and start it "
         "with the flags that the command prints. Writes that had reached only the lost nodes are lost "

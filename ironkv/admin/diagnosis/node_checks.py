@@ -57,7 +57,7 @@ def judge_flushes(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     keys = last.number("ironkv_undo_flush_keys")
     names = ", ".join(node.id for node in keepers if node.number("ironkv_undo_flush_index") == index)
     until_s = last.number("ironkv_undo_flush_until")
-    flushed_s = last.number("ironkv_undo_flush_time") or until_s - 3_600  # version 0.8 does not report it
+    flushed_s = last.number("ironkv_undo_flush_time")
     text = (
         f"at {SINCE}, a FLUSHALL or FLUSHDB in log entry {index} has deleted {keys:,} "
         f"{'key' if keys == 1 else 'keys'}. If that was a mistake, see docs/guides/undo.md. The old data "

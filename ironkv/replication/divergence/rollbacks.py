@@ -7,8 +7,7 @@ leader notices: the follower now rejects an append that follows an entry which i
 
 The follower may have forgotten its votes too. So it continues like a node that has lost its disk. It gives
 its data directory a new random id (its *incarnation*), and its vote does not count as usual until it has
-caught up (`raft.voters`). A follower of version 0.7.0 ignores the leader's message, and stays behind until
-the next election.
+caught up (`raft.voters`).
 """
 
 from __future__ import annotations

@@ -359,13 +359,10 @@ class Links:
             probing = self._probing.get(peer)
             inbound = self._sending_link(peer)
             is_alive = any(each is not None and each.has_received for each in (link, probing, inbound))
-            # A node of version 0.7.0 neither probes its connection for data, nor confirms the data that it
-            # gets. A slow link to such a node looks dead, so only the kernel judges it (`_notice_silence`).
-            is_confirming = inbound is not None and inbound.probes
             if inbound is not None:
-                inbound.count_silence(is_data_due=is_alive and is_confirming)
+                inbound.count_silence(is_data_due=is_alive)
             link.check(is_data_due=is_alive)
-            if link.missed >= MISSED_MAX and (is_confirming or not is_delivering(link.transport)):
+            if link.missed >= MISSED_MAX:
                 link.reset(f"it has not answered for {link.missed * CHECK_S:g} s")
             if probing is not None:
                 probing.check(is_data_due=True)
@@ -1151,7 +1148,7 @@ class _Probing(_Dialled):
         ask()  # so that the peer knows where to send busy heartbeats
 
     def send_large_probe(self) -> None:
-        """Send enough probes at once to fill whole packets. Nodes of version 0.7.0 would reject padding."""
+        """Send enough probes at once to fill whole packets, which a wrong MTU would drop."""
         if not (self._answers_due or self.transport.is_closing()):
             self._answers_due = LARGE_PROBE_FRAMES
             self.transport.write(wire.busy_heartbeat(self.links.leads()) * LARGE_PROBE_FRAMES)

@@ -69,7 +69,7 @@ INSTALL_MS: Final = 30_000.0
 RETRY_MS: Final = 1_000.0
 """Minimum time in ms without records after which a follower repeats a fetch."""
 RETRY_MAX_MS: Final = 16_000.0
-"""Limit for that time. It is below `INSTALL_MS`, because a leader of version 0.8.0 ignores KEEP."""
+"""Limit for that time. It is below `INSTALL_MS`, so a follower that still fetches never counts as silent."""
 KEEP_EVERY_MS: Final = 1_000.0
 LOAD_SLICE_MS: Final = 5.0
 LOAD_ROOM: Final = 96 << 20

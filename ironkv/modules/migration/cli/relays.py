@@ -26,7 +26,7 @@ def _senders(cluster: ClusterClient, field: str) -> str:
     fields = info(cluster.call("INFO", "migration"))
     if not int(fields.get(field, 0)):
         return ""
-    return fields.get(f"{field}_from", "").replace(" ", ", ") or "any address"  # 0.8.0 names none
+    return fields[f"{field}_from"].replace(" ", ", ")
 
 
 def _doubt(senders: str) -> str:

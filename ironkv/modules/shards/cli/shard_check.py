@@ -21,8 +21,8 @@ from ironkv.modules.shards.cli import shard_requirements
 from ironkv.modules.shards.client import SPREAD_S
 from ironkv.system.units import duration
 
-NOT_COUNTING: Final = ("ERR this node counts no requests", "ERR unknown subcommand", "ERR unknown command")
-"""Beginnings of the replies to SHARDS CHECK from a node without `cluster.sharded`, and from an older one."""
+NOT_COUNTING: Final = "ERR this node counts no requests"
+"""Beginning of the reply to SHARDS CHECK from a node without `cluster.sharded`."""
 GUIDE: Final = "docs/guides/shards.md#check-the-applications"
 
 

@@ -8,7 +8,7 @@ from itertools import product
 from typing import Any, Final, NamedTuple
 
 from ironkv.admin.client.cluster_client import ClusterClient
-from ironkv.admin.client.connection import ErrorReply, mapped
+from ironkv.admin.client.connection import mapped
 from ironkv.admin.diagnosis.host_checks import FULL
 from ironkv.admin.diagnosis.node_status import NodeStatus, fields, leader_of
 from ironkv.cli import output
@@ -98,21 +98,13 @@ class NodeAccess(NamedTuple):
     def of(cls, node: str, reply: Any) -> NodeAccess:
         parts = mapped(reply)
         names = [name.decode(errors="replace") for name in parts["users-in-settings"]]
-        overrides = bool(parts.get("requirepass-is-overridden"))  # version 0.7.0 does not report this
+        overrides = bool(parts["requirepass-is-overridden"])
         return cls(node, mapped(parts["settings"]), mapped(parts["users"]), names, overrides)
 
 
 def steps_to_equal_access(first: ClusterClient, new: ClusterClient) -> Iterator[str]:
     """Yield what must be done so that joining opens neither cluster. Raises Unreachable, ErrorReply."""
-    try:
-        ours = list(_access_of(first))
-        theirs = list(_access_of(new))
-    except ErrorReply as error:
-        if "unknown subcommand" not in str(error):
-            raise
-        yield "Upgrade all nodes of both clusters: their passwords and other settings must be compared."
-    else:
-        yield from access_differences(ours, theirs)
+    yield from access_differences(list(_access_of(first)), list(_access_of(new)))
 
 
 def _access_of(cluster: ClusterClient) -> Iterator[NodeAccess]:

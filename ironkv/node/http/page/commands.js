@@ -56,7 +56,7 @@ function drawCalls(state) {
   };
 }
 
-// Show the name from CLIENT SETNAME before the address. Nodes of version 0.7.0 report no name.
+// Show the name from CLIENT SETNAME before the address.
 const clientOf = ({ client, client_name: name }) => (name ? [`${shown(atob(name), { limit: 40 })} `, make("span", { class: "soft" }, client)] : client);
 
 function drawSlow({ nodes }) {

@@ -70,7 +70,7 @@ def _without_password_in(word: bytes) -> bytes:
     """Return an ACL rule with any plaintext password in it replaced by its hash.
 
     This also covers a password inside a selector, as in `(>secret)`. Such a rule is invalid, but a follower
-    forwards it, and a leader of version 0.8.0 logs it.
+    forwards it to the leader.
     """
     if word[:1] != b"(":
         return _as_hash(word)
