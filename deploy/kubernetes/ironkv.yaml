@@ -14,7 +14,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
   # Helm keeps the backups when it deletes the release.
 spec:
   accessModes: [ReadWriteOnce]
@@ -28,7 +28,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
 spec:
   schedule: "17 3 * * *"
   concurrencyPolicy: Forbid
@@ -52,7 +52,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: backup
-              image: registry.example/ironkv:0.9.0
+              image: registry.example/ironkv:0.10.0
               imagePullPolicy: IfNotPresent
               env:
                 - name: IRONKV_PASSWORD
@@ -88,7 +88,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
 data:
   ironkv-0.toml: |
     # Settings of pod ironkv-0, which gets its name from IRONKV_NODE_ID.
@@ -231,7 +231,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
 spec:
   podSelector:
     matchLabels:
@@ -256,7 +256,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
 spec:
   maxUnavailable: 1
   selector:
@@ -272,7 +272,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
 spec:
   type: ClusterIP
   selector:
@@ -290,7 +290,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
     ironkv/scrape: "true"
 spec:
   clusterIP: None
@@ -311,7 +311,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.9.0"
+    app.kubernetes.io/version: "0.10.0"
   annotations: {ironkv/volume-size: "20Gi"}
 spec:
   serviceName: ironkv-nodes
@@ -331,7 +331,7 @@ spec:
       labels:
         app.kubernetes.io/name: ironkv
         app.kubernetes.io/instance: ironkv
-        app.kubernetes.io/version: "0.9.0"
+        app.kubernetes.io/version: "0.10.0"
       annotations:
         # The checksum omits the list of nodes, so that adding a node does not restart the others.
         checksum/config: ea437ccfa65a476c88cb882fab25c7002af102835c8388c377253e2740ab9453
@@ -357,7 +357,7 @@ spec:
                   app.kubernetes.io/instance: ironkv
       containers:
         - name: ironkv
-          image: registry.example/ironkv:0.9.0
+          image: registry.example/ironkv:0.10.0
           imagePullPolicy: IfNotPresent
           args: ["--config", "/etc/ironkv/nodes/$(IRONKV_NODE_ID).toml"]
           env:
