@@ -39,6 +39,8 @@ SUSTAINED_SHARE: Final = 0.97
 PROCESSES: Final = 16
 """Number of producers, and also of workers. Each has the connections of one process of Celery."""
 WARM_UP_S: Final = 1.0
+RESULT_TIMEOUT_S: Final = 10.0
+"""Seconds after which a missing result fails the run. A producer that kept waiting would lower the rate."""
 REDIS_TIME_SHARE: Final = 0.4
 """Length of Redis's rounds relative to IronKV's. Redis is far from its limit, so short rounds are steady."""
 QUEUES: Final = ("celery", "celery\x06\x163", "celery\x06\x166", "celery\x06\x169")
@@ -142,8 +144,9 @@ class _CeleryReplay:
                 self.delays_s.append(time.monotonic() - began)
                 if self._has_results:
                     is_ready = await backend.call("GET", key) is not None
-                    while not is_ready:
-                        is_ready = (await subscriber.read())[:2] == [b"message", key.encode()]
+                    async with asyncio.timeout(RESULT_TIMEOUT_S):
+                        while not is_ready:
+                            is_ready = (await subscriber.read())[:2] == [b"message", key.encode()]
                     subscriber.send(("UNSUBSCRIBE", key))
 
     async def work(self) -> None:
