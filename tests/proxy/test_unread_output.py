@@ -154,6 +154,26 @@ def test_a_stranger_is_paused_in_spite_of_a_subscribe(proxy: VirtualProxy) -> No
     assert stranger.connection.unsent_bytes == 0
 
 
+def test_writes_wait_for_a_subscribe_that_is_the_first_request(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("SET k v")
+    subscriber = Application(proxy, "127.0.0.1", settles=False)
+    subscriber.connection.data_received(encode(["SUBSCRIBE", "a"]))
+    app.connection.data_received(encode(["PUBLISH", "a", "result"]))
+    proxy.cluster.settle()
+    assert app.take() == [1]
+    assert subscriber.take() == [[b"subscribe", b"a", 1], [b"message", b"a", b"result"]]
+
+
+@pytest.mark.parametrize("obstacle", ["password", "protected mode"])
+def test_the_first_request_of_a_stranger_holds_up_no_write(proxy: VirtualProxy, obstacle: str) -> None:
+    if obstacle == "password":
+        configure(proxy, "requirepass", "secret")
+    proxy.client()
+    stranger = Application(proxy, "127.0.0.1" if obstacle == "password" else "192.0.2.1", settles=False)
+    stranger.connection.data_received(encode(["SUBSCRIBE", "a"]))
+    assert not proxy.proxy.subscribing
+
+
 def test_a_paused_former_subscriber_holds_up_no_write(proxy: VirtualProxy, app: Application) -> None:
     writer = proxy.client()
     app.ask("SUBSCRIBE a")

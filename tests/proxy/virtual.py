@@ -136,7 +136,8 @@ class VirtualProxy:
 class Application(asyncio.Protocol):
     """A client of the proxy."""
 
-    def __init__(self, proxy: VirtualProxy, host: str, port: int = PORT) -> None:
+    def __init__(self, proxy: VirtualProxy, host: str, port: int = PORT, *, settles: bool = True) -> None:
+        """Connect. Without `settles`, return before the leader has accepted the client's link."""
         self._cluster = proxy.cluster
         self.connection = ProxyClient(proxy.proxy).socket
         self.end = End(self, proxy.post)
@@ -145,7 +146,8 @@ class Application(asyncio.Protocol):
         self.received = bytearray()
         self._reader = hiredis.Reader(replyError=Error, notEnoughData=...)
         self.connection.connection_made(theirs)
-        self._cluster.settle()
+        if settles:
+            self._cluster.settle()
 
     @property
     def is_closed(self) -> bool:

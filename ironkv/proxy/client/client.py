@@ -176,8 +176,10 @@ class ProxyClient(ClientPart):
             return True
         # Look for SUBSCRIBE in the raw bytes. The request stays unparsed while an earlier one is in flight,
         # and the writes of other clients could overtake it meanwhile (`ProxyCore.is_behind_subscription`).
-        if self._state.is_logged_in and has_subscribe(data) and not self._socket.closing:
-            self._queue.is_subscribing = True
+        is_logged_in = self._state.is_logged_in
+        may_subscribe = is_logged_in or self._keeper.expects_no_login
+        if may_subscribe and has_subscribe(data) and not self._socket.closing:
+            self._queue.is_subscribing = is_logged_in
             self._queue.has_unparsed_subscribe = True
             self._proxy.begin_subscribing(self)
         return False
