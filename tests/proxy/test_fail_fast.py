@@ -139,6 +139,16 @@ def test_a_stranger_cannot_fill_the_memory_with_a_transaction(make_cluster: Make
     assert site.proxy.proxy.memory < 1 << 20
 
 
+def test_the_pipeline_of_a_stranger_does_not_block_the_event_loop(make_cluster: Maker) -> None:
+    site = Site(make_cluster, "no majority")
+    assert site.proxy is not None
+    site.fail()
+    site.client = stranger = site.connect()
+    stranger.connection.data_received(b"GET k\r\n" * 200)
+    assert site.proxy.proxy.statistics.refused_requests == 1
+    assert site.codes(ms=0) == [DOWN] * 200
+
+
 def test_reads_are_served_while_the_disks_hang_unless_they_need_an_entry(make_cluster: Maker) -> None:
     site = Site(make_cluster, "hanging disks")
     assert site.read("SET soon 1 PX 2000") == b"OK"

@@ -39,7 +39,7 @@ MakeSocket: TypeAlias = Callable[[ProxyCore, SocketOwner], ClientSocket]
 class ProxyClient(ClientPart):
     """One client of the proxy. Implements `ServedClient` and `SocketOwner`, which document its methods."""
 
-    __slots__ = ("_dispatcher", "_has_abandoned", "_invalidations", "_keeper", "_sender")
+    __slots__ = ("_dispatcher", "_has_abandoned", "_invalidations", "_is_scheduled", "_keeper", "_sender")
 
     def __init__(
         self,
@@ -52,6 +52,7 @@ class ProxyClient(ClientPart):
         client = ClientContext(proxy, self, socket, state or ConnectionState(), queue or RequestQueue(socket))
         super().__init__(client)
         self._has_abandoned = False
+        self._is_scheduled = False
         self._invalidations = Invalidations(client)
         responder = Responder(client, self._invalidations)
         self._keeper = LinkKeeper(client, responder, self._invalidations)
@@ -212,6 +213,17 @@ class ProxyClient(ClientPart):
             return True
         return self._socket.fails_fast and self._dispatcher.waits_for_outage(self._backends.current.shard)
 
+    def _advance_later(self) -> None:
+        """Continue in the next iteration of the event loop, so that other clients are served first."""
+
+        def resume() -> None:
+            self._is_scheduled = False
+            self.advance()
+
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._proxy.network.call_later(0, resume)
+
     def advance(self) -> None:
         """Send the client's next requests, or do whatever else is possible, until the client has to wait.
 
@@ -221,6 +233,7 @@ class ProxyClient(ClientPart):
         socket = self._socket
         shards = self._proxy.shards
         self._client.is_at_rest = False
+        has_parsed = False
         while not socket.closing:
             if self._backends.followed != shards.generation and not self._keeper.follow_shards():
                 return
@@ -264,6 +277,12 @@ class ProxyClient(ClientPart):
                 return
             parser = socket.parser
             if not self._requests and (socket.has_input or not parser.idle) and self._may_parse():
+                if has_parsed and not parser.trusted:
+                    # The proxy has refused the previous request itself. Before a login, requests are parsed
+                    # and refused one by one, which would block the event loop for seconds in a long pipeline.
+                    self._advance_later()
+                    return
+                has_parsed = True
                 self._queue.refill()
                 if socket.is_half_closed:  # for example, the client has come and gone during an election
                     self.on_leave()
