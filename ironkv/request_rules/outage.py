@@ -20,7 +20,8 @@ new writes are *held* where they can still be dropped, and are dropped if their 
     `FAILOVER_S`, 3 s   The connection of a client that has hung up is          `ProxyClient.on_tick`,
                         closed, with all its unanswered requests.               `Outages`
                         On the proxy's *fail-fast port*, a request that waits   `Dispatcher`
-                        gets CLUSTERDOWN, unless it may have taken effect.
+                        gets CLUSTERDOWN, unless it may have taken effect,
+                        or changes subscriptions.
 
 A write that a leader has already accepted may still take effect, but it is not sent again. TCP does not
 distinguish a hang-up from a half-close, after which a client such as `nc` still reads replies. That is why an

@@ -2697,6 +2697,13 @@ PLANTS: Final = (
         ("tests/proxy/test_fail_fast.py",),
     ),
     Plant(
+        "outage: the fail-fast port refuses a SUBSCRIBE",
+        "proxy/client/dispatcher.py",
+        "return not any(command.changes_subscriptions for command in commands)",
+        "return True",
+        ("tests/proxy/test_fail_fast.py",),
+    ),
+    Plant(
         "outage: the proxy refuses the new connection of a worker",
         "proxy/client/dispatcher.py",
         "if not self._client.id and not self._proxy.has_found_cluster:",

@@ -111,6 +111,32 @@ def test_a_transaction_that_the_outage_interrupts_fails_as_a_whole(site: Site) -
     assert site.read("EXISTS a b c") == 0
 
 
+@pytest.mark.parametrize("delay_ms", [0, OUTAGE_MS], ids=["in flight", "later"])
+@pytest.mark.parametrize("is_new", [False, True], ids=["pooled", "new connection"])
+def test_a_change_of_subscriptions_waits(make_cluster: Maker, is_new: bool, delay_ms: float) -> None:
+    """Celery reads these replies only in a later `get()`, which would raise an error of the past."""
+    site = Site(make_cluster, "no majority")
+    site.fail(delay_ms)
+    if is_new:
+        site.client = site.connect()
+    assert site.codes("SUBSCRIBE a", "SUBSCRIBE b", "UNSUBSCRIBE a", ms=12_000) == []
+    confirmations = [[b"subscribe", b"a", 1], [b"subscribe", b"b", 2], [b"unsubscribe", b"a", 1]]
+    assert site.recover() + site.codes(ms=3_000) == confirmations
+    assert site.worker.ask("PUBLISH b result") == [1]
+    assert site.codes(ms=100) == [[b"message", b"b", b"result"]]
+
+
+@pytest.mark.parametrize("delay_ms", [0, OUTAGE_MS], ids=["in flight", "later"])
+def test_a_subscribe_waits_while_all_nodes_are_silent(make_cluster: Maker, delay_ms: float) -> None:
+    site = Site(make_cluster, "none")
+    assert site.proxy is not None
+    for name in site.cluster.names:
+        site.proxy.mute(name)
+    site.cluster.advance(delay_ms)
+    assert site.codes("SUBSCRIBE a", ms=12_000) == []
+    assert not site.is_closed
+
+
 def test_a_refused_select_closes_the_connection(make_cluster: Maker) -> None:
     site = Site(make_cluster, "no majority")
     site.fail()

@@ -22,7 +22,9 @@ from ironkv.proxy.core import ProxyCore
 from ironkv.resp.positions import Position
 from tests.node.virtual import Error
 from tests.proxy.sockets import End, joined
+from tests.proxy.virtual import FAIL_FAST_PORT, PORT
 from tests.sim.checks import must
+from tests.sim.whole import seeds
 from tests.sim.whole.bystanders import Actor
 from tests.sim.whole.callers import encode
 from tests.sim.whole.refusals import is_refusal
@@ -105,6 +107,7 @@ class SequentialClient(asyncio.Protocol):
     def __init__(self, proxies: Proxies, pause_ms: float) -> None:
         self.proxies, self.chance = proxies, proxies.cluster.knobs.chance(type(self).__name__)
         self._pause_ms = pause_ms
+        self._port = PORT
         self._end: End | None = None
         self._reader: Any = None
         self._sent_in = 0
@@ -119,7 +122,7 @@ class SequentialClient(asyncio.Protocol):
         proxies.world.after(self.chance.expovariate(1 / self._pause_ms), self.go_on)
         if self._end is None:
             self._end, self._reader = End(self, proxies.post), hiredis.Reader(replyError=Error)
-            theirs: Any = End(ProxyClient(proxies.proxy).socket, proxies.post)
+            theirs: Any = End(ProxyClient(proxies.proxy).socket, proxies.post, port=self._port)
             joined(self._end, theirs)
             theirs.protocol.connection_made(theirs)
         if self._end.is_open and not self.is_waiting:
@@ -162,6 +165,8 @@ class _Subscription:
 class Listener(SequentialClient):
     def __init__(self, proxies: Proxies) -> None:
         super().__init__(proxies, 300)
+        if proxies.cluster.seed not in seeds.WITHOUT_HELD_WRITES:
+            self._port = proxies.cluster.knobs.chance("port of the listener").choice((PORT, FAIL_FAST_PORT))
         self.subscriptions: dict[tuple[bytes, bytes], _Subscription] = {}
         self._got: set[tuple[bytes, ...]] = set()
         """All messages of this connection, including those of subscriptions that have ended."""
