@@ -15,7 +15,7 @@ from ironkv.errors import UNKNOWN
 from ironkv.features.tracking.tracked_client import TrackedClient
 from tests.programs import REDIS
 from tests.sim.checks import Violation
-from tests.sim.whole import knobs, liveness, retrying_clients, scenes, seeds, troubles
+from tests.sim.whole import knobs, liveness, retrying_clients, scenes, second_cluster, seeds, troubles
 from tests.sim.whole.bystanders import AS_GUEST, WITH_KEYS, WITHOUT_KEYS, requests_of
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.clients import Client
@@ -62,7 +62,9 @@ def test_each_drawn_constant_exists() -> None:
         *knobs.OF_CLOCKS,
         *knobs.OF_DEAD_LINKS,
         *knobs.OF_WAITS,
-        *knobs.OF_OUTAGES,
+        *knobs.OF_HANGING_DISKS,
+        *knobs.OF_MASS_EXPIRY,
+        *knobs.OF_CLAIMS,
         *knobs.OF_SICK_LEADERS,
         *knobs.OF_MEMORY_LIMITS,
     ):
@@ -127,6 +129,20 @@ def test_retries_leave_no_copies_while_the_disks_hang(seed: int) -> None:
                 cluster.proxies.proxy.start()
             cluster.world.run_until(2500)
             retrying_clients.hanging_disks(cluster, cluster.leaders()[0], cluster.chance)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [300, 301])
+@pytest.mark.parametrize("gap", ["", *second_cluster.GAPS])
+def test_a_lone_founder_exits_only_with_the_whole_proof(seed: int, gap: str) -> None:
+    with place() as path:
+        cluster = Cluster(seed, path)
+        with cluster._applied():
+            cluster._calm()
+            if cluster.proxies is not None:
+                cluster.proxies.proxy.start()
+            cluster.world.run_until(2500)
+            second_cluster.run(cluster, cluster.chance, gap)
 
 
 def test_a_paused_node_accepts_a_connection_before_it_reads_from_it(calm: Cluster) -> None:

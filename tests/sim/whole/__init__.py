@@ -17,8 +17,11 @@ simulated:
     liveness    the last phase of a run: faults that stay, while a healthy majority must serve its clients
     slowness    the faults of that phase in which all disks or all links are slow
     retrying_clients  the fault of that phase in which the disks hang, while clients time out and retry
+    second_cluster  the fault of that phase in which a replaced machine founds a cluster of its own
     tcp         the connections of that phase, on which the real links of the nodes run
     troubles    the faults in one run, and their rates
+    outages     disks that hang in the storm, so that held writes meet the other mechanisms
+    mass_expiry keys that expire together on a full leader, whose writes must wait for their memory
     clocks      steps of the wall clocks, and the check that keys live as long as their TTL says
     exceptions  exceptions at drawn places, in marked requests and in background work
     callers     connections to the nodes, with requests and replies
@@ -49,6 +52,7 @@ simulated:
     history     the check that the replies are linearizable
     checks      invariants that hold at every moment, whatever fails
     cycles      the check that unused objects of a node are freed without a full garbage collection
+    pairs       the mechanisms that are active at the same moment
     branches    the branches of the code that the runs reach
 
 `tools/sim --replay SEED` replays one run with its trace, and `tools/sim --seeds N` does many runs.

@@ -22,7 +22,7 @@ from pathlib import Path
 from tests.modules.feeds.trials import REFUSED, TRIALS
 from tests.programs import REDIS
 from tests.serial import server
-from tests.sim.whole import branches, cluster, seeds
+from tests.sim.whole import branches, cluster, pairs, seeds
 
 SECONDS_A_RUN = (cluster.STORM_MS + cluster.CALM_MS + 1500) / 1000
 """Simulated seconds in one run."""
@@ -50,15 +50,17 @@ class Tally:
     """Sum of the checksums of what clients were sent. Equal runs have equal sums."""
     trials: Counter[str] = field(default_factory=Counter)
     """Successful trials of change feeds, by command."""
+    met: Counter[pairs.Pair] = field(default_factory=Counter)
+    """Number of runs in which two mechanisms were active at once."""
 
     def __add__(self, other: Tally) -> Tally:
         return Tally(*(a + b for a, b in zip(vars(self).values(), vars(other).values(), strict=True)))
 
 
-def one(seed: int, redis: Path | None) -> tuple[int, str | None, Tally]:
+def one(seed: int, redis: Path | None, *, finds_pairs: bool) -> tuple[int, str | None, Tally]:
     """Run one seed. Return the seed, the violation (or None), and the counts."""
     try:
-        run = cluster.run(seed, redis=redis)
+        run = cluster.run(seed, redis=redis, finds_pairs=finds_pairs)
     except Exception as error:
         return seed, f"{type(error).__name__}: {error}", Tally(runs=1)
     checks = run.checks
@@ -78,6 +80,7 @@ def one(seed: int, redis: Path | None) -> tuple[int, str | None, Tally]:
         run.feeds.records if run.feeds else 0,
         run.mark,
         run.feeds.trials if run.feeds else Counter(),
+        Counter(run.pairs),
     )
     return seed, None, tally
 
@@ -105,14 +108,18 @@ def replay(seed: int) -> int:
 
 
 def work(
-    share: Sequence[int], until: float, results: Queue[tuple[int, str | None, Tally] | None], measure: bool
+    share: Sequence[int],
+    until: float,
+    results: Queue[tuple[int, str | None, Tally] | None],
+    measure: bool,
+    finds_pairs: bool,
 ) -> None:
     """Run seeds, each in a new process: statistics, caches and the Lua state would carry over to the next."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that its redis-server ends, too
 
     def alone(seed: int, redis: Path | None) -> None:
         with branches.measured() if measure else contextlib.nullcontext():
-            results.put(one(seed, redis))
+            results.put(one(seed, redis, finds_pairs=finds_pairs))
 
     with server.running(REDIS.find()) as redis:
         for seed in share:
@@ -127,7 +134,14 @@ def work(
 
 
 def many(
-    chosen: Sequence[int], minutes: float, jobs: int, failures: Path, *, only_one: bool, measure: bool
+    chosen: Sequence[int],
+    minutes: float,
+    jobs: int,
+    failures: Path,
+    *,
+    only_one: bool,
+    measure: bool,
+    finds_pairs: bool,
 ) -> int:
     """Run the chosen seeds, until the time is reached.
 
@@ -141,7 +155,7 @@ def many(
     processes = [
         context.Process(
             target=work,
-            args=(chosen[job::jobs], started + minutes * 60, results, measure),
+            args=(chosen[job::jobs], started + minutes * 60, results, measure, finds_pairs),
         )
         for job in range(jobs)
     ]
@@ -178,6 +192,8 @@ def many(
             f"{total.trials.total():,} successful trials of {len(total.trials)} writing commands; "
             f"the fewest are {total.trials[rarest]:,}, of {rarest}"
         )
+    if finds_pairs:
+        pairs.report(total.met)
     if failed:
         print(f"the seeds that failed are in {failures}")
     return 1 if failed else 0
@@ -218,6 +234,7 @@ def main() -> int:
         "--feeds", action="store_true", help="only clients of change feeds, with every writing command"
     )
     parser.add_argument("--coverage", action="store_true", help="list the branches that no run has reached")
+    parser.add_argument("--pairs", action="store_true", help="count the runs in which two mechanisms meet")
     parser.add_argument("-x", action="store_true", help="stop at the first violation")
     asked = parser.parse_args()
     if REDIS.find() is None:
@@ -232,7 +249,15 @@ def main() -> int:
     print(f"from seed {chosen[0]} on, {asked.jobs} processes")
     if asked.coverage:
         branches.forget()
-    status = many(chosen, minutes, asked.jobs, asked.failures, only_one=asked.x, measure=asked.coverage)
+    status = many(
+        chosen,
+        minutes,
+        asked.jobs,
+        asked.failures,
+        only_one=asked.x,
+        measure=asked.coverage,
+        finds_pairs=asked.pairs,
+    )
     if asked.coverage:
         branches.report()
     return status

@@ -33,6 +33,9 @@ from tests.sim.whole import (
     lifecycle,
     liveness,
     marked,
+    mass_expiry,
+    outages,
+    pairs,
     relocation,
     restores,
     scenes,
@@ -233,8 +236,9 @@ class Cluster:
         self.priorities = {name: ranking.randrange(3) * has_priorities for name in self.names}
         """`raft.priority` during the storm. The checks after it need a leader that stays."""
         holding = self.knobs.chance("level holder")
-        may_hold = self.upgrading and not self.changing and holding.random() < 0.5
-        self.level_holder = holding.choice(self.names) if may_hold else None
+        has_pairs = seed not in seeds.WITHOUT_PAIRS
+        may_hold = self.upgrading and (has_pairs or not self.changing) and holding.random() < 0.5
+        self.level_holder = holding.choice(self.founders) if may_hold else None
         """Member that holds the feature level during the storm, once it is upgraded."""
         if has_priorities:
             self.knobs.constants.setdefault("replication.leadership.automatic_transfer.STABLE_MS", 1.0)
@@ -288,10 +292,30 @@ class Cluster:
         """Whether `sick_leaders` adds its troubles."""
         if self.has_sick_leaders:
             self.knobs.draw_for_sick_leaders()
+        pairing = self.knobs.chance("pairs")
+        self.has_outages = has_pairs and pairing.random() < 0.3
+        """Whether `outages` adds its troubles."""
+        if self.has_outages:
+            self.knobs.draw_for_hanging_disks()
+        # The others have a `maxmemory` of their own, too little memory, or a model that lacks these keys.
+        may_expire = has_pairs and may_fill and not (self.evicting or self.is_tight)
+        self.has_mass_expiry = may_expire and pairing.random() < 0.4
+        """Whether `mass_expiry` adds its keys."""
+        if self.has_mass_expiry:
+            self.knobs.draw_for_mass_expiry()
+        if (self.has_outages or self.has_mass_expiry) and pairing.random() < 0.7:  # both need a leader
+            self.storm = replace(self.weather, trouble_every=1500, delay=min(self.weather.delay, 5))
+            self.weather = self.storm
+        if has_pairs:
+            self.knobs.draw_for_claims()
+        self.pairs: set[pairs.Pair] = set()
+        """Mechanisms that were active at the same moment, if `pairs` watches the run."""
         self.exceptions = Exceptions(self)
         self.streams = Streams(self)
         self.checks = Checks(self)
         self.computers = {name: Computer(self, name) for name in self.names}
+        self.replacements: dict[str, Computer] = {}
+        """Machines that have taken the name and address of a computer, but belong to a `second_cluster`."""
         self.clocks = WallClocks(self)
         has_clients = not (self.is_serial or self.is_feed_history)
         self.clients = [Client(self, number) for number in range(CLIENTS * has_clients)]
@@ -375,7 +399,7 @@ class Cluster:
     # -- the disks
 
     def disk_of(self, path: Path) -> Disk:
-        return self.computers[path.parts[self._depth]].disk
+        return self.machine(path.parts[self._depth]).disk
 
     def statvfs(self, path: Path) -> Any:
         disk = self.disk_of(path)
@@ -488,6 +512,10 @@ class Cluster:
 
     # -- the machines
 
+    def machine(self, name: str) -> Computer:
+        """Return the machine that answers at the address of a node."""
+        return self.replacements.get(name) or self.computers[name]
+
     def leaders(self) -> list[Computer]:
         return [computer for computer in self.computers.values() if computer.running and computer.leads]
 
@@ -599,6 +627,10 @@ class Cluster:
                 self.world.after(900, lambda: full_disks.go_on(self))
             if self.has_sick_leaders:
                 self.world.after(700, lambda: sick_leaders.go_on(self))
+            if self.has_outages:
+                self.world.after(1200, lambda: outages.go_on(self))
+            if self.has_mass_expiry:
+                self.world.after(1000, lambda: mass_expiry.go_on(self))
             for number in range(scenes.STAGES * self.has_scenes):
                 self.world.after(600, scenes.Stage(self, number).go_on)
             if self.searches is not None:
@@ -734,7 +766,7 @@ class Cluster:
             try:
                 yield
             finally:
-                for computer in self.computers.values():
+                for computer in (*self.computers.values(), *self.replacements.values()):
                     if computer.process is not None:
                         computer.process.release()
 
@@ -747,6 +779,7 @@ class Cluster:
         for operator in self.operators:
             operator.stop()
         ruling = self._ruling_anywhere()
+        is_level_held = all(self.level_holder in each.everybody for _, each in self.checks.configurations)
         for computer in self.computers.values():
             computer.disk_slow_until = 0
             computer.disk.full = computer.disk.fail = False
@@ -768,7 +801,7 @@ class Cluster:
                 computer.process.settings.raft.priority = 0
                 computer.process.settings.cluster.hold_feature_level = False
                 level = computer.process.keyspace.feature_level
-                must(self.level_holder is None or level < versions.NEW, "the level has risen despite a hold")
+                must(not is_level_held or level < versions.NEW, "the level has risen despite a hold")
             computer.resume()
         if self.changing:
             self.world.after(FILE_MS, self._start_by_file)
@@ -926,10 +959,12 @@ def log_level(level: int) -> Iterator[None]:
         log.setLevel(before)
 
 
-def run(seed: int, *, trace: bool = False, redis: Path | None = None) -> Cluster:
+def run(seed: int, *, trace: bool = False, redis: Path | None = None, finds_pairs: bool = False) -> Cluster:
     """Run one seed. Raises Violation, or any other error of the run."""
     with place() as path, log_level(logging.DEBUG if trace else logging.CRITICAL + 1):
         cluster = Cluster(seed, path, trace, redis)
+        if finds_pairs:
+            pairs.watch(cluster)
         try:
             with cluster.cycles.watching():
                 cluster.run()

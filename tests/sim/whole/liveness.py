@@ -11,7 +11,8 @@ Each node of the majority has a client, which writes a value that needs a large 
   commit, and then does not serve the nodes that it cannot reach.
 - Every request must get a reply within `REPLY_MS`, even if that is an error.
 
-Some seeds get a fault of `slowness` or of `retrying_clients` instead, which affects all nodes.
+Some seeds get a fault of `slowness` or of `retrying_clients` instead, which affects all nodes. Others
+end with a `second_cluster`.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.raft.voters import majority
 from tests.sim.checks import must
-from tests.sim.whole import retrying_clients, seeds, slowness
+from tests.sim.whole import retrying_clients, second_cluster, seeds, slowness
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.tcp import PACKET_MAX, Tcp
 
@@ -42,6 +43,8 @@ SLOW_SHARE: Final = 0.3
 """Share of the seeds that get a fault of `slowness`."""
 HANGING_SHARE: Final = 0.2
 """Share of the other seeds whose disks hang under `retrying_clients`."""
+FOUNDING_SHARE: Final = 0.25
+"""Share of the remaining seeds in which a replaced machine founds a second cluster."""
 
 
 class Customer(Caller):
@@ -115,6 +118,12 @@ def run(cluster: Cluster) -> None:
     hanging = cluster.knobs.chance("hanging disks")
     if cluster.seed not in seeds.WITHOUT_HELD_WRITES and hanging.random() < HANGING_SHARE:
         retrying_clients.hanging_disks(cluster, leader, hanging)
+        cluster.checks.logs_match()
+        return
+    founding = cluster.knobs.chance("second cluster")
+    if cluster.seed not in seeds.WITHOUT_PAIRS and founding.random() < FOUNDING_SHARE:
+        gap = founding.choice(second_cluster.GAPS) if founding.random() < 0.6 else ""
+        second_cluster.run(cluster, founding, gap)
         cluster.checks.logs_match()
         return
     # Faults of the leader reveal more.

@@ -8,6 +8,7 @@ proxy's fail-fast port, the attempts must be refused once the outage has begun.
 from __future__ import annotations
 
 import asyncio
+from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Final
 
@@ -15,6 +16,7 @@ from ironkv.request_rules import outage
 from tests.proxy.sockets import End
 from tests.proxy.virtual import FAIL_FAST_PORT, PORT
 from tests.sim.checks import must
+from tests.sim.whole import outages
 from tests.sim.whole.callers import Caller, Request, encode
 from tests.sim.whole.tcp import Tcp
 
@@ -26,6 +28,9 @@ if TYPE_CHECKING:
 TIMEOUT_MS: Final = 2_000.0
 COPIES_MAX: Final = 2
 """The first attempt, which is logged before any write is held, and the last one, whose client still waits."""
+RETRYING_SHARE: Final = 0.85
+"""Share of the hang in which clients time out. A client that gave up just as the disks return, which drifting
+clocks make up to a tenth earlier, could leave one more copy."""
 
 
 class _NodeClient(Caller):
@@ -33,12 +38,15 @@ class _NodeClient(Caller):
 
     timeout_ms = TIMEOUT_MS
 
-    def __init__(self, cluster: Cluster, home: Computer) -> None:
+    def __init__(self, cluster: Cluster, home: Computer, retries_until: float) -> None:
         super().__init__(cluster, f"the retrying client of {home.name}")
         self.key = self.name.encode()
         self._home = home
+        self._retries_until = retries_until
 
     def attempt(self) -> None:
+        if self.cluster.world.now + TIMEOUT_MS > self._retries_until:
+            self.timeout_ms = inf
         self.connect(self._home)
         self.send([Request([[b"RPUSH", self.key, b"job"]], None)])
 
@@ -49,12 +57,13 @@ class _NodeClient(Caller):
 class _ProxyClient(asyncio.Protocol):
     """A client that is connected to one of the proxy's ports."""
 
-    def __init__(self, proxies: Proxies, port: int) -> None:
+    def __init__(self, proxies: Proxies, port: int, retries_until: float) -> None:
         self.name = f"the retrying client of port {port}"
         self.key = self.name.encode()
         self.reply = b""
         self._proxies = proxies
         self._port = port
+        self._retries_until = retries_until
 
     def attempt(self) -> None:
         self._proxies.accept(self, self._port)
@@ -62,7 +71,8 @@ class _ProxyClient(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, End)
         transport.write(encode([b"RPUSH", self.key, b"job"]))
-        self._proxies.world.after(TIMEOUT_MS, lambda: self._time_out(transport))
+        if self._proxies.world.now + TIMEOUT_MS <= self._retries_until:
+            self._proxies.world.after(TIMEOUT_MS, lambda: self._time_out(transport))
 
     def data_received(self, data: bytes) -> None:
         self.reply += data
@@ -78,21 +88,19 @@ def hanging_disks(cluster: Cluster, leader: Computer, chance: Random) -> None:
     world = cluster.world
     assert leader.core is not None
     follower = cluster.computers[chance.choice(sorted(leader.core.other_voters))]
+    hang_ms = chance.uniform(9_000, 20_000)
+    retries_until = world.now + RETRYING_SHARE * hang_ms
     homes = [leader, follower] if cluster.mode == "forward" else [leader]
-    clients: list[_NodeClient | _ProxyClient] = [_NodeClient(cluster, home) for home in homes]
+    clients: list[_NodeClient | _ProxyClient] = [_NodeClient(cluster, home, retries_until) for home in homes]
     site = None
     if cluster.proxies is not None:
-        site = _ProxyClient(cluster.proxies, FAIL_FAST_PORT)
-        clients += [_ProxyClient(cluster.proxies, PORT), site]
-    hang_ms = chance.uniform(9_000, 20_000)
+        site = _ProxyClient(cluster.proxies, FAIL_FAST_PORT, retries_until)
+        clients += [_ProxyClient(cluster.proxies, PORT, retries_until), site]
     spared = chance.choice((None, leader))
     with Tcp(cluster, chance).applied():
         world.run_until(world.now + 200)
-        cluster.tell(f"the disks of {'the followers' if spared else 'all nodes'} hang for {hang_ms:.0f} ms")
         ends_at = world.now + hang_ms
-        for computer in cluster.computers.values():
-            if computer is not spared:
-                computer.disk_slow_until = ends_at
+        outages.hang(cluster, hang_ms, spared=spared)
         cluster.order(leader, [[b"DEL", b"last"], [b"INCR", b"first in the log"]])
         for client in clients:
             world.after(chance.uniform(0, 2_000 * outage.HOLD_S), client.attempt)

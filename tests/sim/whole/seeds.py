@@ -75,3 +75,5 @@ WITHOUT_SECRET_REPLIES: Final = frozenset(FAILED[: FAILED.index(100021) + 1])
 """Seeds that failed before clients sent the requests of `secret_replies`."""
 WITHOUT_HELD_WRITES: Final = frozenset(FAILED[: FAILED.index(100109) + 1])
 """Seeds that failed before runs drew `knobs.OF_OUTAGES`, and had `retrying_clients` and a fail-fast port."""
+WITHOUT_PAIRS: Final = frozenset(FAILED[: FAILED.index(100109) + 1])
+"""Seeds that failed before runs had `outages`, `mass_expiry`, `second_cluster` and the pairs of these."""

@@ -113,6 +113,9 @@ class SequentialClient(asyncio.Protocol):
         self._sent_in = 0
         """Result of `Proxies.note_term` when the last request was sent."""
         self.is_waiting = self.is_stopped = False
+        self._port = PORT
+        if proxies.cluster.seed not in seeds.WITHOUT_PAIRS:
+            self._port = self.chance.choice((PORT, FAIL_FAST_PORT))
 
     def go_on(self) -> None:
         if self.is_stopped:

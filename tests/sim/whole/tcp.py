@@ -151,7 +151,7 @@ class Tcp:
             mock.patch.object(asyncio, "get_running_loop", running_loop),
             mock.patch.object(probes, "unacknowledged", lambda end: end.unacknowledged),
         ):
-            for computer in self._cluster.computers.values():
+            for computer in map(self._cluster.machine, self._cluster.names):
                 computer.do(partial(self._use_real_links, computer))
             yield
 
@@ -164,7 +164,7 @@ class Tcp:
 
         def send(messages: Iterable[Message], cluster_ms: float) -> None:
             for message in messages:
-                self._cluster.checks.leaving(computer, message)
+                computer.cluster.checks.leaving(computer, message)
             links.Links.send(real, messages, cluster_ms)
 
         def check_links() -> None:
@@ -177,7 +177,7 @@ class Tcp:
         for peer in sorted(real.peers):
             process.peer_events.on_disconnect(peer)
             for kind in (links._Dialled, links._Probing):
-                computer.later(0, partial(self._dial, computer, self._cluster.computers[peer], kind))
+                computer.later(0, partial(self._dial, computer, self._cluster.machine(peer), kind))
 
     def _dial(self, caller: Computer, callee: Computer, kind: type[links._Dialled]) -> None:
         """Do what `Links._keep_dialled` does."""

@@ -1,0 +1,75 @@
+"""Mass expiry: many keys expire together, and the leader is above `maxmemory` until half of them are freed.
+
+The keys that are alive always fit. So the writes of all clients must wait, and none may get OOM.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from ironkv.state.slots import slot_of
+from tests.sim.whole.inspection import database_of
+
+if TYPE_CHECKING:
+    from tests.sim.whole.cluster import Cluster
+    from tests.sim.whole.computer import Computer, Process
+
+KEYS: Final = 40
+KEY_BYTES: Final = 2_000
+TAG: Final = b"{mass expiry}"
+POLL_MS: Final = 2.0
+
+
+def go_on(cluster: Cluster) -> None:
+    """Write the keys in one transaction, which gives all of them the same deadline."""
+    if not cluster.stormy:
+        return
+    if not cluster.leaders():
+        cluster.world.after(50, partial(go_on, cluster))
+        return
+    commands = [[b"MULTI"]]
+    for key in (b"%b %d" % (TAG, number) for number in range(KEYS)):
+        commands += [[b"SETRANGE", key, b"%d" % KEY_BYTES, b"x"], [b"PEXPIRE", key, b"100"]]
+    cluster.order(cluster.leaders()[0], [*commands, [b"EXEC"]])
+    _await_expiry(cluster, cluster.world.now + 1_500)
+
+
+def _keys_left(process: Process) -> int:
+    """Return how many of the keys a node still holds, whether or not they have expired."""
+    values = database_of(process.keyspace, 0).values[slot_of(TAG)]
+    return sum(key.startswith(TAG) for key in values or ())
+
+
+def _await_expiry(cluster: Cluster, until_ms: float) -> None:
+    """Lower `maxmemory` once a leader has freed the first keys, which proves that all have expired."""
+    for leader in cluster.leaders() if cluster.stormy else ():
+        process = leader.process
+        assert process is not None
+        if 0.75 * KEYS <= _keys_left(process) < KEYS:
+            before = process.settings.limits.maxmemory
+            _set_limit(leader, process.keyspace.size_bytes() - KEYS * KEY_BYTES // 2)
+            _await_purge(leader, process, before)
+            return
+    if cluster.world.now < until_ms:
+        cluster.world.after(POLL_MS, partial(_await_expiry, cluster, until_ms))
+    else:
+        go_on(cluster)
+
+
+def _await_purge(computer: Computer, process: Process, maxmemory: int) -> None:
+    """Give the node its former limit back once it has freed all keys, and later begin again."""
+    cluster = computer.cluster
+    if computer.process is process:  # a restart has already brought the former limit back
+        if cluster.stormy and _keys_left(process):
+            cluster.world.after(POLL_MS, partial(_await_purge, computer, process, maxmemory))
+            return
+        _set_limit(computer, maxmemory)
+    cluster.world.after(cluster.chance.uniform(0, 300), partial(go_on, cluster))
+
+
+def _set_limit(computer: Computer, maxmemory: int) -> None:
+    process = computer.process
+    assert process is not None
+    computer.cluster.tell(f"{computer.name} gets a maxmemory of {maxmemory}")
+    computer.do(partial(process.server.live_settings.change, {"limits.maxmemory": maxmemory}))
