@@ -45,6 +45,8 @@ OF_THREE: Final = ("isolate", "lost disk", "transfer", "members")
 """Faults that need a shard of several nodes."""
 NEVER_TERMINATED: Final = (8, 25, 61, 1000255, 1000485, 4500145, 4600547, 4601382, 4600673, 310)
 """Seeds of failed_seeds.txt from before a transfer could be a SIGTERM. It would change their runs."""
+NEVER_HANGING: Final = NEVER_TERMINATED
+"""Seeds of failed_seeds.txt from before disks could hang."""
 
 
 class Faults:
@@ -64,6 +66,9 @@ class Faults:
         # A drawn limit is smaller than the lead from which a clock slows down.
         has_real_limit = "modules.shards.node.export.SKEW_MAX_MS" not in cluster.knobs.constants
         self._runs_ahead = has_real_limit and cluster.knobs.chance("clock ahead").random() < 0.3
+        self._has_outages = seed not in NEVER_HANGING and cluster.knobs.chance("outages").random() < 0.4
+        if self._has_outages:
+            cluster.knobs.draw_for_hanging_disks()
 
     def aim(self) -> None:
         """Choose the faults for the next move."""
@@ -78,6 +83,8 @@ class Faults:
         if self._runs_ahead:  # once in a run, because moves then wait for many seconds
             self._runs_ahead = False
             self._aimed.append(("opening", "clock ahead"))
+        if self._has_outages and self._chance.random() < 0.5:
+            self._aimed.append((self._chance.choice(STEPS), "hang"))
         if self._cluster.evicts and self._chance.random() < 0.4:  # only these evict keys that are copied
             self._aimed.append((self._chance.choice(("copying", "freezing")), "memory"))
 
@@ -219,6 +226,10 @@ class Faults:
                 for machine in [victim] if fault == "freeze" else shard.machines:
                     machine.pause()
                     self._for_a_while(machine.resume, choices_ms=(400, 700))
+            case "hang":  # the leader stays, and holds new writes
+                ends_at = self._world.now + chance.choice((300, 900))
+                for machine in chance.choice((shard.machines, peers or shard.machines)):
+                    machine.disk_hangs_until = ends_at
             case "copy volumes":
                 cluster.histories.copy_volumes(shard)
             case "isolate":  # other shards and clients still reach it

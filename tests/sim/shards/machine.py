@@ -61,6 +61,7 @@ class Machine:
         self.held: list[Callable[[], Any]] | None = None
         """Work that waits while the process is paused."""
         self.wall_off_ms = shard.wall_off_ms
+        self.disk_hangs_until = 0.0
         self.lines: list[Line] = []
         """Open connections of callers."""
         self._booted_ms = self.world.chance.uniform(0, 1e6)
@@ -90,10 +91,11 @@ class Machine:
         return WALL_MS + self.wall_off_ms + self.world.now
 
     def disk_delay(self) -> float:
-        return self.world.chance.expovariate(1 / self.cluster.disk_ms)
+        hang_ms = max(0.0, self.disk_hangs_until - self.world.now)
+        return hang_ms + self.world.chance.expovariate(1 / self.cluster.disk_ms)
 
     def disk_is_fast(self) -> bool:
-        return self.world.chance.random() < 0.5
+        return self.world.now >= self.disk_hangs_until and self.world.chance.random() < 0.5
 
     def report_delay(self) -> float:
         return threads.REPORT_MS
