@@ -35,6 +35,10 @@ SLOW_DISKS: Final = ("tests/replication/test_slow_disk.py", WHOLE)
 DELIVERY: Final = ("tests/replication/test_delivery.py", WHOLE)
 INVARIANTS: Final = ("tests/replication/test_invariants.py",)
 ROLLBACKS: Final = ("tests/replication/test_rollbacks.py",)
+LONE_FOUNDER: Final = (
+    "tests/replication/test_lone_founder.py",
+    "tests/sim/test_whole.py::test_a_lone_founder_exits_only_with_the_whole_proof",
+)
 DAMAGE: Final = ("tests/replication/test_damaged_files.py",)
 SCRUBBING: Final = ("tests/replication/test_scrubbing.py",)
 SNAPSHOTS: Final = ("tests/storage/snapshots/test_snapshots.py", WHOLE, "tests/replication/test_recovery.py")
@@ -1374,6 +1378,55 @@ PLANTS: Final = (
         "        if votes.get(self._me, True) and not self.all_in(votes):\n",
         "        if self.all_in(votes):\n            return True\n        if votes.get(self._me, True):\n",
         ("stories", "core", "whole"),
+    ),
+    Plant(
+        "lone founder: it keeps serving the second cluster",
+        "replication/divergence/lone_founder.py",
+        "group.scheduler.guard(self._exit, peer)",
+        "pass",
+        LONE_FOUNDER,
+    ),
+    Plant(
+        "lone founder: it starts again after its exit",
+        "replication/divergence/lone_founder.py",
+        "self._group.persistence.directory.refuse_starts(reason)",
+        "pass",
+        LONE_FOUNDER,
+    ),
+    Plant(
+        "lone founder: a leader without a majority stops it",
+        "replication/divergence/lone_founder.py",
+        "self._group.confirm(self._send_claims)",
+        "self._send_claims(True)",
+        LONE_FOUNDER,
+    ),
+    Plant(
+        "lone founder: a leader without the secret stops it",
+        "replication/divergence/lone_founder.py",
+        "not group.links.secret or peer in group.links.proved",
+        "True",
+        LONE_FOUNDER,
+    ),
+    Plant(
+        "lone founder: a claim for another address stops it",
+        "replication/divergence/lone_founder.py",
+        "Address(host, port, cluster_port) == group.address_book.own",
+        "True",
+        LONE_FOUNDER,
+    ),
+    Plant(
+        "lone founder: a cluster that has had members exits",
+        "replication/divergence/lone_founder.py",
+        "index == FOUNDING_INDEX",
+        "True",
+        LONE_FOUNDER,
+    ),
+    Plant(
+        "lone founder: a restored cluster exits",
+        "replication/divergence/lone_founder.py",
+        "members.cluster_id == group.persistence.directory.incarnation",
+        "True",
+        LONE_FOUNDER,
     ),
     Plant(
         "a founding that was interrupted needs all founders again",
