@@ -19,7 +19,7 @@ PACKAGE = ROOT / "ironkv"
 PACKAGES = "|".join(file.parent.name for file in PACKAGE.glob("*/__init__.py"))
 """Pattern for the name of a top-level package."""
 DESIGNS = sorted(PACKAGE.glob("modules/*/DESIGN.md"))
-TESTING = (ROOT / "docs" / "internals" / "testing.md").read_text()
+TESTING = "".join((ROOT / "docs" / "internals" / page).read_text() for page in ("testing.md", "pairs.md"))
 
 
 @pytest.mark.parametrize("page", reference.PAGES)
