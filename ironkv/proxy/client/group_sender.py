@@ -203,7 +203,9 @@ class GroupSender(ClientPart):
             if command.changes_subscriptions or command.name == "CLIENT|REPLY":
                 args = self._refuse_through_leader(replies.NOT_INSIDE)
         elif command.changes_subscriptions:
-            self._subscriptions.begin(args)
+            args = self._subscriptions.begin(self._requests)
+            self._send(encode([args]), self._subscriptions.in_flight, 0, unseen_from=NEVER)
+            return False
         elif command.name == "CLIENT|REPLY" and args[2].upper() in (b"OFF", b"SKIP"):
             # The proxy needs every reply to know which requests are done, and drops the unwanted ones itself.
             # The leader still gets a CLIENT REPLY, so that it checks the user's permission.

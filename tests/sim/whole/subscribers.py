@@ -132,10 +132,14 @@ class SequentialClient(asyncio.Protocol):
             self.is_waiting, request = True, self.next_request()
             proxies.cluster.tell(f"the {type(self).__name__} → the proxy {request}")
             self._sent_in = proxies.note_term()
-            self._end.write(encode(request))
+            self._end.write(encode(request) * self.draw_copies())
 
     def next_request(self) -> list[bytes]:
         raise NotImplementedError
+
+    def draw_copies(self) -> int:
+        """Return how many times the next request is sent in one pipeline."""
+        return 1
 
     def take(self, reply: Any) -> None:
         raise NotImplementedError
@@ -175,6 +179,18 @@ class Listener(SequentialClient):
         """All messages of this connection, including those of subscriptions that have ended."""
         self._ends = False
         """Whether its last request ends a subscription."""
+        self._pipelines = proxies.cluster.knobs.chance("pipelines of the listener")
+        self._unanswered = 0
+        """Number of copies of that request that have no reply yet."""
+
+    def draw_copies(self) -> int:
+        self._unanswered = self._pipelines.choice((1, 1, 3))  # the proxy combines the copies
+        return self._unanswered
+
+    def _count_reply(self) -> None:
+        must(self._unanswered > 0, "the listener gets more replies than it has sent requests")
+        self._unanswered -= 1
+        self.is_waiting = self._unanswered > 0
 
     def next_request(self) -> list[bytes]:
         prefix, name = self.chance.choice(SUBSCRIPTIONS)
@@ -183,12 +199,12 @@ class Listener(SequentialClient):
 
     def take(self, reply: Any) -> None:
         if isinstance(reply, Error):
-            self.is_waiting = False
+            self._count_reply()
         elif reply[0].endswith(b"unsubscribe"):
-            self.is_waiting = False
-            del self.subscriptions[reply[0].removesuffix(b"unsubscribe"), reply[1]]
+            self._count_reply()
+            self.subscriptions.pop((reply[0].removesuffix(b"unsubscribe"), reply[1]), None)
         elif reply[0].endswith(b"subscribe"):
-            self.is_waiting = False
+            self._count_reply()
             self.subscriptions.setdefault((reply[0].removesuffix(b"subscribe"), reply[1]), _Subscription())
         else:
             key = reply[0].removesuffix(b"message"), reply[1]

@@ -10,6 +10,11 @@ leader's confirmations back until those connections have made the same change. O
 a message that is published after the confirmation. The confirmations also wait until all nodes count the
 change, so that PUBLISH returns the right number everywhere. That wait delays only the client's output.
 
+A change takes several round trips, and a client's changes run one after the other. But when Celery collects
+the results of 3,000 tasks, it sends 3,000 UNSUBSCRIBE requests. Its next SUBSCRIBE would wait for seconds,
+and miss its message. So consecutive requests of the same command are *combined*: `UNSUBSCRIBE a` and
+`UNSUBSCRIBE b` become `UNSUBSCRIBE a b`, which has the same confirmations.
+
 In a sharded cluster, the client is subscribed on every shard, because a transaction or a script publishes on
 the shard where it runs. A new shard should get the subscriptions before it gets its first slots. If it does
 not, the client may have missed a message, and is disconnected.
@@ -18,6 +23,8 @@ not, the client may have missed a message, and is disconnected.
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
+from itertools import islice, takewhile
 from typing import Final
 
 from ironkv.proxy.client.client_socket import ClientSocket
@@ -29,6 +36,10 @@ from ironkv.proxy.cluster.shard import ProxyShard
 from ironkv.proxy.replies import INVALIDATE_CHANNEL, PUSH, decode
 from ironkv.state.commands.table import Args
 
+COMBINED_MAX: Final = 256
+"""Maximum number of requests that are combined into one."""
+_COMBINABLE: Final = frozenset({b"subscribe", b"unsubscribe", b"psubscribe", b"punsubscribe"})
+"""Commands whose requests are combined. Shard channels are left out, because their slots may differ."""
 _MESSAGE: Final = re.compile(
     rb"[*>][34]\r\n\$\d+\r\n(?:[ps]?message|(?P<prefix>[ps]?)(?P<un>un)?subscribe)\r\n"
 )
@@ -39,8 +50,8 @@ class ClientSubscriptions:
     """Subscriptions of one client of the proxy."""
 
     __slots__ = (
-        "_changing", "_confirmations", "_due", "_joined", "_links", "_names", "_socket", "_state",
-        "_uncounted", "_unsent",
+        "_alone", "_changing", "_confirmations", "_due", "_joined", "_links", "_names", "_socket", "_state",
+        "_uncounted", "_unsent", "in_flight",
     )  # fmt: skip
 
     def __init__(self, socket: ClientSocket, state: ConnectionState) -> None:
@@ -52,6 +63,10 @@ class ClientSubscriptions:
         """Confirmations that have arrived for the request in flight."""
         self._due = 0
         """Number of confirmations that are still to come for that request."""
+        self.in_flight = 0
+        """Number of the client's requests from which that request was combined; 0 if there is none."""
+        self._alone = 0
+        """Number of next requests that are not combined, because the leader has refused them together."""
         self._links: dict[ProxyShard, SubscriptionLinks] = {}
         self._changing: list[SubscriptionLinks] = []
         """The links that take part in the change under way."""
@@ -95,21 +110,36 @@ class ClientSubscriptions:
         """Keep an invalidation until the client has got the confirmations that wait."""
         self._unsent.append(invalidation)
 
-    def begin(self, args: Args) -> None:
-        """Work out how many confirmations the leader will send for the SUBSCRIBE or UNSUBSCRIBE in `args`.
+    def begin(self, requests: Sequence[Args]) -> Args:
+        """Return the request to send for the SUBSCRIBE or UNSUBSCRIBE with which `requests` begin.
 
-        Nothing marks the last confirmation, so the proxy must count them to know when the request is
-        complete.
+        That request stands for the first `in_flight` requests. Nothing marks its last confirmation, so the
+        proxy must count the confirmations to know when the request is complete.
         """
-        if len(args) > 1:
-            self._due = len(args) - 1
-            return
-        # Without names, UNSUBSCRIBE confirms each subscription of its kind, or else sends one null.
-        prefix = args[0].lower().removesuffix(b"unsubscribe")
-        self._due = max(1, sum(each == prefix for each, _ in self._names))
+        word = requests[0][0]
+        # Before a login, a node closes the connection at a request with many arguments.
+        may_combine = self._state.is_logged_in and word.lower() in _COMBINABLE and not self._alone
+        self._alone = max(0, self._alone - 1)
+        candidates = islice(requests, COMBINED_MAX if may_combine else 1)
+        combined = [*takewhile(lambda args: args[0] == word and len(args) > 1, candidates)]
+        names = [name for args in combined for name in args[1:]]
+        if names:
+            self.in_flight = len(combined)
+            self._due = len(names)
+        else:  # without names, UNSUBSCRIBE confirms each subscription of its kind, or else sends one null
+            prefix = word.lower().removesuffix(b"unsubscribe")
+            self.in_flight = 1
+            self._due = max(1, sum(each == prefix for each, _ in self._names))
+        return [word, *names]
+
+    def split(self) -> None:
+        """Have the combined requests sent again one by one, because an error may concern only one."""
+        self._alone = self.in_flight
+        self.abandon()
 
     def abandon(self) -> None:
         """Expect no further confirmations, because the request has got an error or has lost its link."""
+        self.in_flight = 0
         self._due = 0
         self._confirmations = []
 
@@ -131,16 +161,18 @@ class ClientSubscriptions:
         match = _MESSAGE.match(wire)
         return match is not None and match["prefix"] is not None
 
-    def on_confirmation(self, wire: bytes) -> bool:
-        """Handle a confirmation that `is_message` has accepted. Return whether it completes the request."""
+    def on_confirmation(self, wire: bytes) -> int:
+        """Handle a confirmation that `is_message` has accepted. Return how many requests it completes."""
         match = _MESSAGE.match(wire)
         assert match is not None
         self._confirmations.append(wire)
         self._due -= 1
         if self._due:
-            return False
+            return 0
+        completed = self.in_flight
+        self.in_flight = 0
         self._on_confirmed(match["prefix"], is_end=match["un"] is not None)
-        return True
+        return completed
 
     def _on_confirmed(self, prefix: bytes, *, is_end: bool) -> None:
         """Have the subscription links make the change that the leader has just confirmed in full."""
