@@ -76,6 +76,58 @@ def test_pipelined_subscriptions_share_one_round_trip(cluster: Cluster) -> None:
     assert len(client.take()) == 50
 
 
+def test_a_slow_node_delays_no_later_subscription(cluster: Cluster) -> None:
+    """Celery does not wait for a confirmation before it subscribes again and sends the next task."""
+    cluster.cut = {("node2", "node3")}
+    client = cluster.nodes["node2"].client()
+    for request in ("SUBSCRIBE a", "UNSUBSCRIBE a", "SUBSCRIBE b"):
+        assert client.ask(request) == []
+    assert cluster.nodes["node1"].client().ask("PUBLISH b result") == [1]
+    assert client.take() == []
+    cluster.heal()
+    cluster.settle()
+    assert [each[0] for each in client.take()] == [b"subscribe", b"unsubscribe", b"subscribe", b"message"]
+
+
+def test_a_confirmation_does_not_wait_for_the_count_of_a_later_one(cluster: Cluster) -> None:
+    """Otherwise a client that subscribes faster than one node answers would never get any output."""
+    cluster.cut = {("node3", "node2")}
+    client = cluster.nodes["node2"].client()
+    assert client.ask("SUBSCRIBE a") == []
+    cluster.cut = {("node3", "node2"), ("node2", "node3")}
+    assert client.ask("SUBSCRIBE b") == []
+    cluster.cut = {("node2", "node3")}
+    cluster.settle()
+    assert client.take() == [[b"subscribe", b"a", 1]]
+
+
+@pytest.mark.parametrize("last", [b"QUIT\r\n", b"*1\r\n$x\r\n"], ids=["QUIT", "protocol error"])
+def test_held_confirmations_precede_the_close(cluster: Cluster, last: bytes) -> None:
+    cluster.cut = {("node2", "node3")}
+    client = subscriber(cluster, "node2", "SUBSCRIBE a")
+    client.raw(last)
+    cluster.heal()
+    cluster.settle()
+    confirmation, _ = client.take()
+    assert confirmation == [b"subscribe", b"a", 1]
+    assert client.connection.closing
+
+
+@pytest.mark.parametrize("size", [8_000, 60_000])
+def test_held_output_counts_against_the_limit(cluster: Cluster, size: int) -> None:
+    node = cluster.nodes["node1"]
+    node.client().call(b"CONFIG", b"SET", b"client-output-buffer-limit", b"pubsub 100kb 0 0")
+    node.client().call(b"SET", b"value", b"x" * size)
+    client = subscriber(cluster, "node1", "SUBSCRIBE a")
+    cluster.cut = {("node1", "node3")}
+    client.ask("UNSUBSCRIBE")
+    for _ in range(100_000 // size):
+        client.ask("GET value")
+    assert not client.connection.closing
+    client.ask("GET value")
+    assert client.connection.closing
+
+
 def test_silent_node_delays_one_subscription_by_an_election_timeout(cluster: Cluster) -> None:
     cluster.nodes["node1"].pause()
     client = cluster.nodes["node2"].client().send("SUBSCRIBE a")
