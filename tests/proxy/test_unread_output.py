@@ -28,6 +28,11 @@ class Reader:
     def is_closed(self) -> bool:
         return self._client.connection.closing
 
+    @property
+    def is_read(self) -> bool:
+        """Whether a request would arrive now. `send` passes it to a node even if that node does not read."""
+        return isinstance(self._client, Application) or not self._client.transport.reading_paused
+
     def stop(self) -> None:
         if isinstance(self._client, Application):
             self._client.end.pause_reading()
@@ -93,6 +98,7 @@ def test_subscribing_again_after_the_last_unsubscribe(cluster: Cluster, reader: 
     call(cluster, b"PUBLISH", b"a", LARGE)
     reader.send("UNSUBSCRIBE a")
     assert call(cluster, b"PUBLISH", b"a", b"gone") == 0
+    assert reader.is_read
     reader.send("SUBSCRIBE b")
     assert call(cluster, b"PUBLISH", b"b", b"result") == 1
     assert reader.read_all()[-1] == [b"message", b"b", b"result"]
