@@ -72,6 +72,23 @@ def test_write_does_not_overtake_an_earlier_subscribe(proxy: VirtualProxy, app: 
     assert publisher.take() == [1]
 
 
+@pytest.mark.parametrize(("read", "reply"), [("GET result", b"done"), ("MGET result other", [b"done", None])])
+def test_read_of_the_channels_key_does_not_overtake_an_earlier_subscribe(
+    proxy: VirtualProxy, app: Application, read: str, reply: Any
+) -> None:
+    """Celery subscribes to a running task's result, and then checks whether the result is already stored."""
+    reader = proxy.client()
+    bystander = proxy.client()
+    app.end.write(encode([b"SUBSCRIBE", b"result"]))
+    proxy.cluster.nodes["node1"].pause()
+    reader.send(read)
+    assert bystander.ask("GET res", "PING") == [None, b"PONG"]
+    proxy.cluster.leader().client().ask("SET result done", "PUBLISH result done")
+    proxy.cluster.advance(200)
+    assert reader.take() == [reply]
+    assert not proxy.proxy.pending_channels
+
+
 @pytest.mark.parametrize("requests", [("SUBSCRIBE a", "BLPOP list 0"), ("BLPOP list 0", "SUBSCRIBE a")])
 def test_writes_do_not_wait_for_a_blocked_subscriber(
     proxy: VirtualProxy, app: Application, requests: tuple[str, ...]

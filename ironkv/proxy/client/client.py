@@ -182,7 +182,7 @@ class ProxyClient(ClientPart):
         if may_subscribe and has_subscribe(data) and not self._socket.closing:
             self._queue.is_subscribing = is_logged_in
             self._queue.has_unparsed_subscribe = True
-            self._proxy.begin_subscribing(self)
+            self._proxy.begin_subscribing(self, data)
         return False
 
     def wait_for_tick(self) -> None:

@@ -89,11 +89,11 @@ class GroupSender(ClientPart):
                 return False
         else:
             return False
-        if backend is None or backend.stage is not READY or backend.shard.holds_writes:
+        if backend is None or backend.stage is not READY or backend.shard.holds_writes or proxy.subscribing:
             return False
         if not recorded:
             backend.send(encode(requests), size, unseen_from=unseen_from)
-        elif backend.shard.session.id and self._state.is_logged_in and not proxy.subscribing:
+        elif backend.shard.session.id and self._state.is_logged_in:
             backend.send_recorded(encode(requests), size, recorded, unseen_from=unseen_from)
         else:
             return False
@@ -131,7 +131,7 @@ class GroupSender(ClientPart):
                 # Cut the request group before the next read, so that `_withhold_requests` sees that read.
                 candidates = islice(candidates, attempts.before_next_read(candidates))
         size, recorded, handling = plan_group(candidates, self._state.transaction)
-        if recorded and self._proxy.subscribing and self.waits_for_subscribers():
+        if self._proxy.subscribing and self.waits_for_subscribers(has_writes=recorded > 0):
             return False
         self._queue.held_at = None
         if recorded and self._client.takes_any_command and not self._backends.current.prepare_session():
@@ -168,9 +168,17 @@ class GroupSender(ClientPart):
         """Log that these requests are not sent to a further leader."""
         self._client.log_refusal(map(_name_for_log, requests))
 
-    def waits_for_subscribers(self) -> bool:
-        """Return whether a group with writes must wait for an earlier SUBSCRIBE of another client."""
+    def waits_for_subscribers(self, *, has_writes: bool) -> bool:
+        """Return whether the next request group must wait for an earlier SUBSCRIBE of another client.
+
+        A read waits only if its first key has the name of the channel. To wait for a task that is already
+        running, Celery subscribes, and then checks with GET whether the result is stored. If the GET came
+        first, a worker behind another proxy could store and publish the result between the two.
+        """
         proxy = self._proxy
+        args = self._requests[0]
+        if not (has_writes or (len(args) > 1 and args[1] in proxy.pending_channels)):
+            return False
         if self._queue.held_at is None:
             self._queue.held_at = proxy.now
         # A client that is subscribing itself never waits, or two such clients would wait for each other.
