@@ -17,6 +17,7 @@ WITHHELD: Final = ("tests/features/sessions/test_withheld_replies.py",)
 BEFORE_LOGIN: Final = ("tests/proxy/test_strangers.py",)
 OUTAGES: Final = ("tests/proxy/test_outages.py",)
 HELD_WRITES: Final = ("tests/proxy/test_held_writes.py",)
+SLOW_FOLLOWER: Final = ("tests/proxy/test_slow_follower.py",)
 SESSION_LIMITS: Final = ("tests/features/sessions/test_limits.py",)
 READS: Final = ("tests/replication/test_linearizable_reads.py", WHOLE, "tests/server/test_pipelines.py")
 WRITES: Final = (
@@ -2271,6 +2272,42 @@ PLANTS: Final = (
         "for wire in kept:",
         'for wire in kept * (self._requests[0][0] != b"PUBLISH"):',
         ("tests/proxy/test_subscriptions.py", WHOLE),
+    ),
+    # -- a subscriber is never held up, and holds up nobody
+    Plant(
+        "subscribers: the proxy pauses a subscriber for its unread output",
+        "proxy/client/client_socket.py",
+        "return self.closing or not self.owner.is_subscriber",
+        "return True",
+        ("tests/proxy/test_unread_output.py",),
+    ),
+    Plant(
+        "subscribers: a node does not limit the output behind an UNSUBSCRIBE that waits",
+        "server/connection.py",
+        "if self.listens or self._is_subscribing:",
+        "if self.listens:",
+        ("tests/features/pubsub/test_subscriber_counts.py",),
+    ),
+    Plant(
+        "subscribers: the writes of a proxy wait for a late follower",
+        "proxy/client/pubsub/subscription_links.py",
+        "        self._drop_late()\n",
+        "",
+        SLOW_FOLLOWER,
+    ),
+    Plant(
+        "subscribers: the proxy confirms a subscription that a node does not count yet",
+        "proxy/client/pubsub/subscriptions.py",
+        "        if counts:\n",
+        "        if False:\n",
+        SLOW_FOLLOWER,
+    ),
+    Plant(
+        "subscribers: one forbidden channel refuses the request in front of it",
+        "proxy/client/responder.py",
+        "if self._subscriptions.in_flight > 1:",
+        "if False:",
+        ("tests/proxy/test_subscription_bursts.py",),
     ),
     # -- the proxy in front of shards
     Plant(
