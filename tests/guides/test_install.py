@@ -77,7 +77,7 @@ def test_second_run_completes_the_first_and_keeps_what_is_not_its_own(network: M
 
     pids = network.run("node1", "cat /run/ironkv*.pid")
     unchanged = json.loads(network.run("node1", f"{INSTALL} --json 2>/dev/null"))
-    assert unchanged == {"written": [], "needs_restart": []}
+    assert unchanged == {"written": [], "needs_restart": [], "stopped": []}
     changed = network.run("node1", f"{IRONKV} init --maxmemory 65mb --proxy-port 6390 >/dev/null\n{INSTALL}")
     assert "ironkv@node1 still runs with its old settings" in changed
     assert "ironkv-proxy still runs with its old settings" in changed
@@ -96,4 +96,7 @@ def test_second_run_completes_the_first_and_keeps_what_is_not_its_own(network: M
     network.run("node1", f"{IRONKV} init node1 node2 --dir other")
     assert_refused(network, f"{IRONKV} install other/node1.tar", "belongs to another cluster")
     assert_refused(network, f"{INSTALL.replace('node1', 'node2')} --behind-nat", "this machine is node1")
-    assert "ironkv@node1 still runs" not in network.run("node1", INSTALL)
+    printed = network.run("node1", INSTALL)
+    assert "ironkv@node1 still runs" not in printed
+    assert "ironkv@node1 is not running" in printed
+    assert network.run("node1", "systemctl show --property=MainPID --value ironkv@node1") == "0\n"

@@ -2,7 +2,8 @@
 
 All checks come before the first change. The changes follow from comparing the bundle with the machine, and
 each file is replaced atomically, so a second run completes an interrupted one. The data directory is only
-read, and a running service is never restarted, because the other nodes may be down.
+read. Only the first installation starts the services. After that, a running service is never restarted,
+because the other nodes may be down, and a stopped one stays stopped, because it may be under repair.
 """
 
 from __future__ import annotations
@@ -58,6 +59,8 @@ UNITS: Final = Path("/etc/systemd/system")
 PROXY: Final = "ironkv-proxy"
 OUTDATED: Final = Path("/run/ironkv-outdated")
 """Folder with a file for each service that was running when its settings changed. The file has the pid."""
+STARTED: Final = INSTALLED / "generated" / "started"
+"""Empty file that exists once an installation has started both services."""
 
 
 class _WantedFile(NamedTuple):
@@ -79,8 +82,8 @@ class _PlannedChange(NamedTuple):
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = (
         "Run this command as root. It creates the user ironkv, the files in /etc/ironkv and the systemd "
-        "units, and starts the node and the proxy. It never changes the data, and never restarts a running "
-        "service, but says when a restart is needed.\n\n"
+        "units, and starts the node and the proxy. It never changes the data. A later run neither starts nor "
+        "restarts a service, but says when that is needed.\n\n"
         "example:\n  ssh root@node1 /opt/ironkv/bin/ironkv install - < ironkv-production/node1.tar"
     )
     parser.add_argument(
@@ -133,20 +136,25 @@ def run(options: argparse.Namespace) -> int:
             any(file.read_by == service for file in files) or _content_of(OUTDATED / service) == pid.encode()
         )
     ]
+    stopped = [service for service, pid in pids.items() if not pid and STARTED.exists()]
     with arguments.commentary(options):
         for change in _changes(files, pids):
             print(f"{inventory.host}: {'would ' * options.dry_run}{change.description}", flush=True)
             if not options.dry_run:
                 change.make()
         if not options.dry_run:
-            print(f"{inventory.host}: the bundle is installed, and the node and the proxy are running")
+            running = "" if stopped else ", and the node and the proxy are running"
+            print(f"{inventory.host}: the bundle is installed{running}")
+        for service in stopped:
+            print(f"{inventory.host}: {service} is not running. To start it, run `systemctl start {service}`")
         for service in outdated:
             advice = "Do a rolling restart: docs/guides/upgrade.md#rolling-restart-and-upgrade"
             if service == PROXY:
                 advice = f"Run `systemctl restart {PROXY}`"
             print(with_full_paths(f"{inventory.host}: {service} still runs with its old settings. {advice}"))
     if options.json:
-        output.as_json({"written": [str(file.path) for file in files], "needs_restart": outdated})
+        written = [str(file.path) for file in files]
+        output.as_json({"written": written, "needs_restart": outdated, "stopped": stopped})
     return 0
 
 
@@ -356,10 +364,14 @@ def _changes(files: list[_WantedFile], pids: dict[str, str]) -> Iterator[_Planne
         yield _PlannedChange(f"write {file.path}", partial(_install, file, pids.get(file.read_by, "")))
     if COMMAND_LINK.parent.is_dir() and not os.path.lexists(COMMAND_LINK):
         yield _PlannedChange(f"link {COMMAND_LINK}", partial(COMMAND_LINK.symlink_to, PROGRAMS / "ironkv"))
-    yield _PlannedChange(f"enable {' and '.join(pids)}", partial(_enable, [*pids]))
+    yield _PlannedChange("let systemd read the units", partial(_run, "systemctl", "daemon-reload"))
+    if STARTED.exists():
+        return
+    yield _PlannedChange(f"enable {' and '.join(pids)}", partial(_run, "systemctl", "enable", *pids))
     for service, pid in pids.items():
         if not pid:
             yield _PlannedChange(f"start {service}", partial(_start, service))
+    yield _PlannedChange(f"write {STARTED}", STARTED.touch)
 
 
 def _content_of(path: Path) -> bytes | None:
@@ -400,11 +412,6 @@ def _install(file: _WantedFile, outdated_pid: str) -> None:
 
 def _create_user() -> None:
     _run("useradd", "--system", "--gid", USER, "--home-dir", str(DATA), "--shell", "/usr/sbin/nologin", USER)
-
-
-def _enable(services: list[str]) -> None:
-    _run("systemctl", "daemon-reload")
-    _run("systemctl", "enable", *services)
 
 
 def _start(service: str) -> None:
