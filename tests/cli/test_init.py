@@ -139,10 +139,10 @@ def test_second_run_renews_only_the_certificates() -> None:
     before = snapshot()
     old = bundle_of("node1")
     assert run() == 0
-    assert {name for name, content in snapshot().items() if content != before[name]} == {
-        f"{node}.tar" for node in NODES
-    }
+    changed = {name for name, content in snapshot().items() if content != before[name]}
+    assert changed == {"cluster.json", *(f"{node}.tar" for node in NODES)}
     assert {name for name, content in bundle_of("node1").items() if content != old[name]} == {
+        "cluster.json",
         "node.pem",
         "node.toml",
     }

@@ -100,3 +100,19 @@ def test_second_run_completes_the_first_and_keeps_what_is_not_its_own(network: M
     assert "ironkv@node1 still runs" not in printed
     assert "ironkv@node1 is not running" in printed
     assert network.run("node1", "systemctl show --property=MainPID --value ironkv@node1") == "0\n"
+
+
+def test_bundle_from_an_outdated_copy_of_the_folder_is_refused(network: Machines) -> None:
+    install_copy = f"{IRONKV} install copy/node1.tar"
+    network.run("node1", f"cp -a ironkv-production copy\n{IRONKV} init\n{INSTALL}")
+    network.run("node1", install_copy)  # a renewal of the certificates has not outdated the copy
+
+    network.run("node1", f"echo a-new-password-of-admin > ironkv-production/admin.secret\n{IRONKV} init")
+    network.run("node1", INSTALL)
+    assert_refused(network, install_copy, "this bundle is outdated")
+    change_copy = f"{IRONKV} init --dir copy --maxmemory"
+    network.run("node1", f"{change_copy} 65mb\n{change_copy} 66mb")  # more changes than the original has
+    assert_refused(network, install_copy, "this bundle is outdated")
+
+    network.run("node1", f"{install_copy} --force")
+    network.run("node1", f"{change_copy} 65mb\n{install_copy}")  # taking a change back is a change too

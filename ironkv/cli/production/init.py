@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import argparse
 import fcntl
+import hashlib
+import json
 import os
 import re
 import secrets
@@ -168,7 +170,9 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
     proxy_port = options.proxy_port or before.proxy_port
     if {proxy_port, proxy_port + 1} & {settings.server.port, settings.cluster.port, settings.http.port}:
         raise WrongUsage(f"the nodes use port {proxy_port} or {proxy_port + 1}: choose another --proxy-port")
-    inventory = Inventory(before.id, hosts, settings.server.port, proxy_port)
+    content = [trees, variables, proxy_port, _only_certificates(trusted).hex()]
+    revisions = _with_revision(before.revisions, content)
+    inventory = Inventory(before.id, hosts, settings.server.port, proxy_port, revisions)
     files[INVENTORY] = inventory.encode()
     files |= inventory.shell_files(folder)
     files |= _prometheus_files(hosts, settings, trusted)
@@ -213,7 +217,17 @@ def _inventory_of(folder: Path) -> Inventory:
     # The first write of the inventory may have been interrupted, and have left its temporary file.
     if {*folder.iterdir()} - {*folder.glob(f"{INVENTORY}.*.new")}:
         raise Refused(f"{folder} is not empty, and was not created by `ironkv init`: choose another --dir")
-    return Inventory(secrets.token_hex(8), [], 0, PROXY_PORT)
+    return Inventory(secrets.token_hex(8), [], 0, PROXY_PORT, [])
+
+
+def _with_revision(revisions: list[str], content: object) -> list[str]:
+    """Return `revisions`, with the hash of `content` added unless the content is unchanged.
+
+    The content leaves out the nodes' certificates, so that a renewal does not outdate a copy of the folder.
+    It includes the random secrets, so the hash is of no use for guessing a password.
+    """
+    revision = hashlib.sha256(json.dumps(content, sort_keys=True).encode()).hexdigest()[:16]
+    return revisions if revisions[-1:] == [revision] else [*revisions, revision]
 
 
 def _hosts(before: list[str], added: list[str], removed: list[str]) -> list[str]:

@@ -98,6 +98,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="accept a bundle for an address that this machine does not have itself",
     )
+    parser.add_argument(
+        "--force", action="store_true", help="accept a bundle from an outdated copy of the folder"
+    )
     arguments.add_json(parser)
 
 
@@ -115,6 +118,8 @@ def run(options: argparse.Namespace) -> int:
     installed = Inventory.read(INSTALLED)
 
     _check_machine(inventory, installed, is_behind_nat=options.behind_nat)
+    if installed is not None and not options.force:
+        _check_up_to_date(inventory, installed)
     _check_certificate(content[CERTIFICATE])
     _check_programs(settings)
     _check_memory(settings)
@@ -181,6 +186,15 @@ def _check_machine(inventory: Inventory, installed: Inventory | None, *, is_behi
         raise Refused(
             f"this bundle is for {inventory.host}, which is not an address of this machine "
             f"({socket.gethostname()}). If the other nodes do reach this machine there, add --behind-nat"
+        )
+
+
+def _check_up_to_date(inventory: Inventory, installed: Inventory) -> None:
+    if inventory.revisions[: len(installed.revisions)] != installed.revisions:
+        raise Refused(
+            f"this bundle is outdated: {installed.host} has got later changes of the settings, the secrets "
+            "or the machines. Run `ironkv init` in the newest copy of the folder. If that copy is lost, "
+            "repeat those changes in this one, and add --force"
         )
 
 

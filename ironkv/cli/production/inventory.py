@@ -64,6 +64,12 @@ class Inventory(NamedTuple):
     """Client port of the nodes."""
     proxy_port: int
     """Port on which a proxy waits during an outage. It fails fast on the next port."""
+    revisions: list[str]
+    """A hash of the settings, the secrets and the machines after each change of them, oldest first.
+
+    As with the commits of Git, a bundle is up to date only if its list continues that of the machine. A
+    counter would not do, because it also rises in an outdated copy of the folder.
+    """
     host: str = ""
     """Machine that this copy of the inventory is for; empty in the folder of `ironkv init`."""
 
@@ -72,7 +78,8 @@ class Inventory(NamedTuple):
         """Parse an inventory. Raises Refused, whose message names `source`."""
         try:
             found = cls(**json.loads(content))
-            if [*map(type, found)] != [str, list, int, int, str] or found.host not in ("", *found.hosts):
+            types = [*map(type, found)]
+            if types != [str, list, int, int, list, str] or found.host not in ("", *found.hosts):
                 raise ValueError("a field has a wrong value")
             return found._replace(hosts=[*map(checked_host, found.hosts)])
         except (ValueError, TypeError, AttributeError) as error:
