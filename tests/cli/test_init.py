@@ -150,8 +150,14 @@ def test_second_run_renews_only_the_certificates() -> None:
     assert settings_of("node1")["limits"]["maxmemory"] == "6gb"
 
 
+@pytest.mark.parametrize("words", [[], ["node4"], ["node4", "node5"], ["--name=shop2"]])
+def test_change_in_the_wrong_directory_creates_no_cluster(words: list[str]) -> None:
+    assert run(*words) == exit_status.USAGE
+    assert not FOLDER.exists()
+
+
 def test_no_bundle_of_a_larger_cluster_lists_only_its_own_machine() -> None:
-    run("node1")
+    run("node1", "--name=shop")
     run("node2", "node3")
     assert members_of("node1") == [*NODES]
     run("node1")  # as somebody might do to replace that machine
@@ -255,7 +261,7 @@ def test_tools_connect_from_the_folder(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_password_of_one_cluster_is_not_sent_to_another(monkeypatch: pytest.MonkeyPatch) -> None:
     run(*NODES)
-    run("test1", "--dir=staging")
+    run("test1", "--dir=staging", "--name=staging")
     monkeypatch.setenv("IRONKV_ENDPOINTS", "node1:7000,node2:7000,node3:7000")
     monkeypatch.setenv("IRONKV_USER", "admin")
     monkeypatch.setenv("IRONKV_PASSWORD", "of production")

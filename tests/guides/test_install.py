@@ -46,13 +46,13 @@ def test_nothing_changes_before_all_checks_have_passed(network: Machines) -> Non
     assert network.run("node1", STATE) == before
 
     from_pipe = f"ironkv-production/node1.tar | {IRONKV} install -"
-    other = f"{IRONKV} init node1 node2 --dir other"
+    other = f"{IRONKV} init node1 node2 10.0.0.3 --dir other"
     listener = "/usr/bin/python3 -m http.server 7001 >/dev/null 2>&1 & trap 'kill $!' EXIT"
     for commands, reason in [
         (f"head -c 3000 {from_pipe}", "not a complete bundle"),
         (f"sed s/noeviction/noevictian/ {from_pipe}", "a checksum is wrong"),
         (INSTALL.replace("node1", "node2"), "not an address of this machine"),
-        (f"{IRONKV} init node1 nod2 --dir typo && {IRONKV} install typo/node1.tar", "nod2 cannot be"),
+        (f"{IRONKV} init node1 nod2 n3 --dir typo && {IRONKV} install typo/node1.tar", "nod2 cannot be"),
         (f"{other} --maxmemory 100000gb && {IRONKV} install other/node1.tar", "too little for a maxmemory"),
         (f"{listener}\nuntil ss -ltn | grep -q :7001; do sleep 0.1; done\n{INSTALL}", "needs port 7001"),
         (f"chmod 700 /opt/ironkv\ntrap 'chmod 755 /opt/ironkv' EXIT\n{INSTALL}", "cannot run IronKV"),
@@ -93,7 +93,7 @@ def test_second_run_completes_the_first_and_keeps_what_is_not_its_own(network: M
     corrected_name = f"{copy} && {IRONKV} init 10.0.0.4 --remove 10.0.0.3 --dir copy"
     assert_refused(network, f"{corrected_name} && {install_copy}", "still waits for 10.0.0.3")
 
-    network.run("node1", f"{IRONKV} init node1 node2 --dir other")
+    network.run("node1", f"{IRONKV} init node1 node2 10.0.0.3 --dir other")
     assert_refused(network, f"{IRONKV} install other/node1.tar", "belongs to another cluster")
     assert_refused(network, f"{INSTALL.replace('node1', 'node2')} --behind-nat", "this machine is node1")
     printed = network.run("node1", INSTALL)

@@ -120,8 +120,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     folder: Path = options.dir
-    if not (options.hosts or folder.exists()):
-        raise WrongUsage(f"{folder} does not exist: name the machines of a new cluster, or give --dir")
+    # `ironkv init node4` in the wrong working directory must not create a second cluster.
+    if not (folder.exists() or len(options.hosts) >= 3 or (options.hosts and options.name)):
+        raise WrongUsage(
+            f"{folder.absolute()} does not exist. To change a cluster, give its folder as --dir. To create a "
+            "cluster, name three machines, or fewer together with --name"
+        )
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
