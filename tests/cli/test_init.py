@@ -169,6 +169,20 @@ def test_no_bundle_of_a_larger_cluster_lists_only_its_own_machine() -> None:
     assert not (FOLDER / "node2.tar").exists()
 
 
+def test_interrupted_removal_is_completed_by_the_same_command(monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupted(file: Path) -> Any:
+        if file.suffix == ".tar":
+            raise KeyboardInterrupt
+        return replacing(file)
+
+    run(*NODES)
+    with monkeypatch.context() as patch:
+        patch.setattr(init, "replacing", interrupted)
+        assert run("--remove=node2") != 0
+    assert run("--remove=node2") == 0
+    assert members_of("node1") == ["node1", "node3"]
+
+
 def test_archive_credentials(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "of the $nodes")
     run(*NODES, "--archive=s3://backups/shop")
@@ -191,7 +205,6 @@ def test_archive_credentials(monkeypatch: pytest.MonkeyPatch, capsys: pytest.Cap
     [
         ["root@node4"], ["node4:7000"], ["../node4"], ["10.0.0.256"], ["proxy"], ["--maxmemory=lots"],
         ["--maxmemory=0"], ["--name=a b"], ["--archive=file:///backups"], ["--proxy-port=6999"],
-        ["--remove=node9"],
     ],
 )  # fmt: skip
 def test_bad_argument_changes_nothing(words: list[str]) -> None:

@@ -236,8 +236,9 @@ def _with_revision(revisions: list[str], content: object) -> list[str]:
 
 def _hosts(before: list[str], added: list[str], removed: list[str]) -> list[str]:
     """Return the new list of machines. Raises WrongUsage."""
-    if unknown := [host for host in removed if host not in before]:
-        raise WrongUsage(f"--remove: {unknown[0]} is not one of the machines")
+    for host in removed:
+        if host not in before:  # no error, because an interrupted run may have removed the machine already
+            output.warn(f"--remove: {host} is not one of the machines")
     hosts = [host for host in dict.fromkeys([*before, *added]) if host not in removed]
     if removed and (len(hosts) < 2 or {*hosts}.isdisjoint(before)):
         raise WrongUsage(
