@@ -169,6 +169,12 @@ def test_no_bundle_of_a_larger_cluster_lists_only_its_own_machine() -> None:
     assert not (FOLDER / "node2.tar").exists()
 
 
+def test_removal_says_that_it_revokes_nothing(capsys: pytest.CaptureFixture[str]) -> None:
+    run(*NODES)
+    run("--remove=node2")
+    assert "The files on node2 still give full access" in capsys.readouterr().out
+
+
 def test_interrupted_removal_is_completed_by_the_same_command(monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupted(file: Path) -> Any:
         if file.suffix == ".tar":

@@ -207,6 +207,12 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
     print(f"  certificates: valid until {authority.valid_until:%Y-%m-%d}; this command renews them")
     print(f"  maxmemory:    {size(settings.limits.maxmemory)}, set in {folder / OWN_SETTINGS}")
     _print_protection(hosts, settings, variables)
+    for host in options.remove:
+        note = (
+            f"\nThe files on {host} still give full access to the cluster. To delete them, or to replace the "
+            "secrets,\nsee docs/reference/files.md#uninstall."
+        )
+        print(with_full_paths(note))
     _print_next_steps(folder, before, inventory, settings)
     return hosts
 
