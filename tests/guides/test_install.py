@@ -61,7 +61,7 @@ def test_nothing_changes_before_all_checks_have_passed(network: Machines) -> Non
 
     identity = """'{"node": "node1", "cluster": "shop"}' > /var/lib/ironkv/node1/identity"""
     network.run("node1", f"mkdir -p /var/lib/ironkv/node1 && echo {identity}")
-    assert_refused(network, INSTALL, "has the data of node1 in the cluster shop")
+    assert_refused(network, INSTALL, "run `ironkv init --name shop` to keep this data")
     network.run("node1", "install -D /dev/null /etc/ironkv/node1.toml")
     assert_refused(network, INSTALL, "written by hand")
 

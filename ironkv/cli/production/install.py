@@ -276,8 +276,9 @@ def _check_data_directory(directory: Path, settings: Settings) -> None:
     if owner != (settings.node.id, settings.cluster.name):
         raise Refused(
             f"{directory} has the data of {owner[0]} in the cluster {owner[1]}, but the bundle is for "
-            f"{settings.node.id} in the cluster {settings.cluster.name}. Correct `ironkv init --name`, or "
-            "move the directory away"
+            f"{settings.node.id} in the cluster {settings.cluster.name}. A cluster cannot be renamed, so run "
+            f"`ironkv init --name {owner[1]}` to keep this data. Only if you no longer need the data, stop "
+            "the node and move the directory away"
         )
     # A directory keeps the members of its first start until its log names others. Without a first write to
     # the log, the node would wait forever for the vote of a machine whose name was a typo.
