@@ -29,13 +29,14 @@ def port_holder(port: int) -> str:
 
     If no such process is visible, return a text that says it probably belongs to another user or container.
     """
-    pids = sorted(set(_listening_pids(port)))
+    pids = sorted(set(listening_pids(port)))
     if pids:
         return ", ".join(f"pid {pid} ({command_line(pid) or 'unknown command'})" for pid in pids)
     return "a process of another user or container (try as root: ss -ltnp)"
 
 
-def _listening_pids(port: int) -> Iterator[int]:
+def listening_pids(port: int) -> Iterator[int]:
+    """Yield the visible processes that listen on a local TCP port. A process may appear more than once."""
     if not IS_LINUX:
         for word in output_of("lsof", "-nP", "-t", f"-iTCP:{port}", "-sTCP:LISTEN").split():
             yield int(word)

@@ -83,6 +83,10 @@ def test_second_run_completes_the_first_and_keeps_what_is_not_its_own(network: M
     assert "ironkv-proxy still runs with its old settings" in changed
     assert network.run("node1", "cat /run/ironkv*.pid") == pids
     assert network.run("node1", f"cat {own}") == "IRONKV_RAFT_PRIORITY=1\n"
+    network.run("node1", f"{IRONKV} init --proxy-port 6379\n{INSTALL}")  # the proxy still has this port
+    taken = "sed -i s/8379/6380/ taken/settings.toml"
+    taken = f"cp -a ironkv-production taken && {taken} && {IRONKV} init --dir taken --proxy-port 6390"
+    assert_refused(network, f"{taken} && {IRONKV} install taken/node1.tar", "the node needs port 6380")
 
     # With a new port, or with a corrected host name, this node would never find the others.
     copy = "cp -aT ironkv-production copy"

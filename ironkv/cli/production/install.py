@@ -47,7 +47,7 @@ from ironkv.storage.directory import replacing
 from ironkv.storage.disk_space import NETWORK, filesystem
 from ironkv.storage.high_water import HighWaterMark
 from ironkv.system import cgroups, x509
-from ironkv.system.process_info import port_holder
+from ironkv.system.process_info import listening_pids, port_holder
 from ironkv.system.units import size
 
 USER: Final = "ironkv"
@@ -126,11 +126,11 @@ def run(options: argparse.Namespace) -> int:
     _check_data_directory(DATA / node_id(inventory.host), settings)
     if pids[node]:
         _check_same_ports(settings, node)
-    else:
-        ports = (settings.server.port, settings.cluster.port, settings.http.port)
-        _check_ports({*ports}, "the node", f"change the port in {OWN_SETTINGS}, and run `ironkv init` again")
-    held = _proxy_ports(installed) if installed and pids[PROXY] else set()
-    _check_ports(_proxy_ports(inventory) - held, "the proxy", "choose another `ironkv init --proxy-port`")
+    ports = [settings.server.port, settings.cluster.port, settings.http.port]
+    remedy = f"change the port in {OWN_SETTINGS}, and run `ironkv init` again"
+    _check_ports(ports, "the node", pids[node], remedy)
+    ports = [inventory.proxy_port, inventory.proxy_port + 1]
+    _check_ports(ports, "the proxy", pids[PROXY], "choose another `ironkv init --proxy-port`")
 
     files = [file for file in _files(content, inventory, node) if not _is_installed(file)]
     outdated = [
@@ -305,13 +305,10 @@ def _check_same_ports(settings: Settings, node: str) -> None:
         )
 
 
-def _proxy_ports(inventory: Inventory) -> set[int]:
-    return {inventory.proxy_port, inventory.proxy_port + 1}
-
-
-def _check_ports(ports: set[int], user: str, remedy: str) -> None:
-    for port in sorted(ports):
-        if not port_is_free("0.0.0.0", port):
+def _check_ports(ports: list[int], user: str, pid: str, remedy: str) -> None:
+    """Check that each port is free, or belongs to the service itself. `pid` is empty for a stopped one."""
+    for port in ports:
+        if not port_is_free("0.0.0.0", port) and pid not in map(str, listening_pids(port)):
             raise Refused(
                 f"{user} needs port {port}, which is taken by {port_holder(port)}. Stop that process, "
                 f"or {remedy}",
