@@ -299,6 +299,20 @@ def restore_as_a_new_cluster(site: Installation) -> None:
     restore_last_night(site, lambda: site.run("".join(blocks_of("backup.md", "Restore a backup"))))
 
 
+def recover_from_one_machine(site: Installation) -> None:
+    recover, start_and_add = blocks_of("repair.md", "When a majority is lost for good")
+    site.application.stop()
+    site.check_doctor()  # node3 has no lag, so the recovery loses no order
+    for node in NODES:
+        site.run(f"systemctl stop ironkv@{node}", on=node)
+    for node in ("node1", "node2"):
+        site.run(f"mv $DATA/{node} $DATA/{node}.lost", on=node)
+    name = {"shop2": "shop3"}
+    site.run(f"{filled(recover, name).strip()} --yes", on="node3")
+    site.run(filled(start_and_add, name))
+    site.application.start()
+
+
 def restart_all_nodes(site: Installation) -> None:
     """With a connection that cannot work, the guide's loop must stop before the first restart."""
     (loop,) = blocks_of("upgrade.md", "Rolling restart and upgrade")
@@ -326,6 +340,7 @@ WEEK: dict[Callable[[Installation], None], tuple[str, ...]] = {
     undo_a_flush: NODE_IS_DOWN,
     restore_into_the_running_cluster: (),
     restore_as_a_new_cluster: (*NODE_IS_DOWN, "IronKVClusterUnreachable"),
+    recover_from_one_machine: (*NODE_IS_DOWN, "IronKVClusterUnreachable"),
     restart_all_nodes: NODE_IS_DOWN,
 }
 """The steps in their order, each with the alerts that may fire while it lasts."""
