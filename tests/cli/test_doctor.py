@@ -77,6 +77,12 @@ def test_founder_whose_settings_list_only_itself_is_reported_among_several_machi
     assert "cluster.join" in finding.text
 
 
+def test_empty_node_is_not_blamed_for_lacking_the_clusters_users() -> None:
+    nodes = cluster()
+    nodes[1] = replace(nodes[1], info={**nodes[1].info, "users_only_in_file": "1", "raft_fresh": "1"})
+    assert [finding.subject for finding in wrong(nodes)] == ["state"]
+
+
 def judged(nodes: list[NodeStatus]) -> list[Finding]:
     return judgment.judge(judgment.ClusterFacts(nodes))
 

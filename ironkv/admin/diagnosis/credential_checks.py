@@ -102,7 +102,8 @@ def _outdated_settings(there: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 def _unstored_users(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     for node in there:
-        if "users_only_in_file" in node.info and not node.loading:
+        # A node that has started empty does not know yet whether the cluster has users.
+        if "users_only_in_file" in node.info and not (node.loading or node.is_recovering):
             yield warning(
                 "users",
                 f"{node.id}: the users in its settings apply only to this node, because the cluster has no "
