@@ -75,6 +75,7 @@ def test_founder_whose_settings_list_only_itself_is_reported_among_several_machi
     (finding,) = wrong(nodes)
     assert (finding.level, finding.subject) == (Level.WARNING, "cluster")
     assert "cluster.join" in finding.text
+    assert "bundle" in finding.text  # `ironkv init` refuses that setting
 
 
 def test_empty_node_is_not_blamed_for_lacking_the_clusters_users() -> None:

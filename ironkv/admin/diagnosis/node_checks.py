@@ -97,7 +97,8 @@ def _founding(node: NodeStatus) -> Iterator[Finding]:
         yield warning(
             "cluster",
             f"the settings of {node.id} list no other member, so a replacement of its machine would found a "
-            "second, empty cluster. Set cluster.join to the address of another member, and restart the node",
+            "second, empty cluster. Unless a new bundle has added the other members, set cluster.join to the "
+            "address of one of them. Then restart the node",
         )
 
 
