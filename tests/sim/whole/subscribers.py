@@ -107,7 +107,6 @@ class SequentialClient(asyncio.Protocol):
     def __init__(self, proxies: Proxies, pause_ms: float) -> None:
         self.proxies, self.chance = proxies, proxies.cluster.knobs.chance(type(self).__name__)
         self._pause_ms = pause_ms
-        self._port = PORT
         self._end: End | None = None
         self._reader: Any = None
         self._sent_in = 0
@@ -172,8 +171,6 @@ class _Subscription:
 class Listener(SequentialClient):
     def __init__(self, proxies: Proxies) -> None:
         super().__init__(proxies, 300)
-        if proxies.cluster.seed not in seeds.WITHOUT_HELD_WRITES:
-            self._port = proxies.cluster.knobs.chance("port of the listener").choice((PORT, FAIL_FAST_PORT))
         self.subscriptions: dict[tuple[bytes, bytes], _Subscription] = {}
         self._got: set[tuple[bytes, ...]] = set()
         """All messages of this connection, including those of subscriptions that have ended."""
