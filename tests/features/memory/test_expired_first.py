@@ -79,6 +79,16 @@ def test_a_large_write_gets_the_memory_of_expired_keys(
     assert lasting(full) == KEYS
 
 
+def test_a_write_that_can_never_fit_holds_up_no_other(cluster: Cluster, full: VirtualNode) -> None:
+    limit_to(full, 1.1)
+    client = full.client()
+    client.send("SETRANGE huge 400000000 x", "SET a 1")
+    cluster.advance(50)
+    refusal, reply = client.take()
+    assert (refusal[:4], reply) == ("-OOM", b"OK")
+    assert len(full.keyspace.database(0)) > KEYS + 1, "expired keys are left"
+
+
 def test_the_writes_go_on_when_the_leader_changes(cluster: Cluster, full: VirtualNode) -> None:
     cluster.automatic_disk = False
     limit_to(full, 0.6)
