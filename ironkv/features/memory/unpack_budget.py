@@ -23,6 +23,7 @@ from ironkv.features.memory import machine_memory
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.types.packing import UNPACKED_BUDGET_MIN
 from ironkv.system import clock
+from ironkv.system.cgroups import PROCESS_BYTES
 
 if TYPE_CHECKING:
     from ironkv.replication.group import Group
@@ -65,12 +66,23 @@ class UnpackBudget:
         # An operator who sets a low `maxmemory` expects a small process, even on a large machine.
         maxmemory = self._limits.maxmemory or machine_memory.UNLIMITED
         when_full = min(int(SPARE_SHARE * spare), maxmemory)
-        when_empty = min(int(SPARE_SHARE_MAX * spare), maxmemory - keyspace.size_bytes())
+        when_empty = min(int(SPARE_SHARE_MAX * spare), maxmemory - self._data_bytes(unpacked))
         budget = max(when_full, when_empty, UNPACKED_BUDGET_MIN)
         # Compressing hundreds of megabytes at once would block the node, so the budget falls in steps.
         step = COMPRESSED_AT_ONCE_IF_SHORT if free < machine_memory.RESERVE else COMPRESSED_AT_ONCE
         keyspace.limit_unpacked(max(budget, unpacked - step))
         self._measured_size = process_memory.own_bytes() if keyspace.unpacked_budget == budget else 0
+
+    def _data_bytes(self, unpacked: int) -> int:
+        """Return the memory that the data takes beside the `unpacked` bytes of unpacked collections.
+
+        The counted size can be far too high for that, because it includes the strings of every collection
+        without compression, whether the collection is compressed or unpacked. For example, 1,100 lists of 500
+        JSON events count as 110 MB, and take 135 MB when all are unpacked. They fit into a `maxmemory` of
+        192 MB, but not into the 82 MB that the count leaves. So the process's size is a second upper bound.
+        """
+        allocated = process_memory.own_bytes() - process_memory.unused - PROCESS_BYTES - unpacked
+        return min(self._keyspace.size_bytes(), max(allocated, 0))
 
     def compress_all(self, done: Callable[[], None]) -> None:
         """Compress all unpacked collections, and then call `done`. Clients are served in between."""

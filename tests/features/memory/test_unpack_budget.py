@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,6 +17,7 @@ from ironkv.state.keyspace import draft
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine import state_machine
 from ironkv.state.types.packing import PackedValue
+from ironkv.system.cgroups import PROCESS_BYTES
 from tests.features.memory.test_counted_size import info
 from tests.node.virtual import Maker, VirtualNode
 from tests.state.types.test_compression import fill
@@ -31,11 +33,18 @@ def set_free(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
     monkeypatch.setattr(machine_memory, "until_full", lambda unused: size)
 
 
+def set_process(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
+    """Let the process appear `size` bytes larger than a node without keys."""
+    process = SimpleNamespace(own_bytes=lambda: PROCESS_BYTES + size, unused=0)
+    monkeypatch.setattr(unpack_budget, "process_memory", process)
+
+
 @pytest.fixture
 def node(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> VirtualNode:
     """Return a leader with ample memory and unpacked feeds."""
     monkeypatch.setattr(unpack_budget, "UNPACKED_BUDGET_MIN", 0)
     set_free(monkeypatch, 1 << 30)
+    set_process(monkeypatch, 1 << 30)
     node = make_cluster(1).boot().elect()
     node.cluster.advance(1_100)
     node.client().ask(*(fill("RPUSH", f"k{number}") for number in range(FEEDS)))
@@ -81,6 +90,17 @@ def test_the_budget_is_what_the_data_leaves_of_maxmemory(
     node.client().ask(f"CONFIG SET maxmemory {node.keyspace.settled_bytes() + 10 * FEED_BYTES}")
     node.cluster.advance(1_100)
     assert structures(node.keyspace) == 10
+
+
+def test_values_that_fit_into_maxmemory_unpacked_stay_unpacked(
+    node: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The strings of an unpacked value are in the counted size too, but take memory only once."""
+    set_free(monkeypatch, FEEDS * FEED_BYTES)
+    set_process(monkeypatch, node.keyspace.unpacked_bytes())
+    node.client().ask(f"CONFIG SET maxmemory {node.keyspace.unpacked_bytes()}")
+    node.cluster.advance(1_100)
+    assert structures(node.keyspace) == FEEDS
 
 
 def test_the_budget_is_at_most_maxmemory(node: VirtualNode) -> None:
