@@ -164,19 +164,17 @@ def test_a_subscriber_of_the_fail_fast_port_keeps_its_subscriptions(site: Site) 
     assert site.codes("SUBSCRIBE old", ms=300) == [[b"subscribe", b"old", 1]]
     site.fail()
     replies = site.codes("SUBSCRIBE new", ms=1_000)
-    site.recover()
+    replies += site.recover()
     site.worker.send("PUBLISH old 1", "PUBLISH new 2")
     messages = site.codes(ms=1_000)
     if site.is_closed:  # both nodes of its subscriptions have failed
         assert site.cluster.automatic_disk
-    elif replies == [DOWN]:
-        assert messages == [[b"message", b"old", b"1"]]
     else:
         assert replies == [[b"subscribe", b"new", 2]]
         assert messages == [[b"message", b"old", b"1"], [b"message", b"new", b"2"]]
 
 
-def test_a_refused_subscribe_holds_up_no_write_of_another_client(site: Site) -> None:
+def test_a_waiting_subscribe_holds_up_no_write_of_another_client(site: Site) -> None:
     site.fail()
     site.client = site.connect()
     site.codes("SUBSCRIBE new", ms=0)
@@ -230,6 +228,26 @@ def test_the_fail_fast_port_while_a_slot_move_cannot_commit(
     shard.automatic_disk = True
     shards.wait_for_moves()
     assert stage.ask("INCR b", app=web) == later
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("leaderless", ["source", "target"])
+def test_a_slot_move_outlasts_a_shard_without_a_leader(shards: Shards, leaderless: str) -> None:
+    """A request for a slot that stays frozen waits in its own shard's outage, and is refused otherwise."""
+    stage = Stage(shards, (3, 1) if leaderless == "source" else (1, 3), failover_timeout_s=2.0)
+    assert stage.ask("INCR b") == [1]
+    stage.freeze(B, stage.second)
+    shard = stage.first if leaderless == "source" else stage.second
+    followers = [node.id for node in shard.followers()]
+    for name in followers:
+        stage.proxy.crash(shard, name)
+    shards.passes = lambda envelope, to: True
+    shards.advance(OUTAGE_MS)
+    assert not any(node.leading for node in shard.nodes.values())
+    assert codes(stage.ask("INCR b", ms=7_000)) == ([] if leaderless == "source" else [DOWN])
+    shard.boot(*followers).elect()
+    shards.wait_for_moves()
+    assert stage.ask("INCR b") == ([2, 3] if leaderless == "source" else [2])
 
 
 @pytest.mark.parametrize("is_source", [True, False], ids=["source", "target"])
