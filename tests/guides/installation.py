@@ -40,6 +40,11 @@ REDIS_PASSWORD = "the-password-of-the-old-redis"
 
 SPEED = {"commits", "cpu", "disk speed", "event loop"}
 """Subjects of the findings that measure the test machine, whose cores and disk all machines share."""
+MANY_HANDOVERS = "the leader has changed"
+"""Beginning of the warning that counts planned changes too, of which the test makes a week's in minutes.
+
+The other warning of the subject `elections`, that the cluster keeps losing its leader, fails the test.
+"""
 PATIENCE_S = 90
 
 SERVICE = """\
@@ -206,6 +211,7 @@ class Installation:
         def problems() -> list[object]:
             findings = json.loads(self.attempt("ironkv doctor --json")[1])
             bad = [each for each in findings if each["level"] in ("error", "warning")]
+            bad = [each for each in bad if not each["text"].startswith(MANY_HANDOVERS)]
             return [each for each in bad if each["subject"] not in SPEED]
 
         _wait_until_empty(problems)
@@ -215,6 +221,7 @@ class Installation:
 
         `since_s` is a Unix time.
         """
+        ignored = {*SPEED, "elections"}  # an alert has no text, so `check_doctor` judges the elections
         now_s = time.time()
         scraped = f"count(timestamp(ironkv_health) > {now_s}) == {len(NODES)}"
         wait_for(lambda: self._query(scraped), "Prometheus has scraped all nodes", PATIENCE_S, pause=1)
@@ -225,7 +232,7 @@ class Installation:
             if datetime.fromisoformat(group["lastEvaluation"]).timestamp() < scraped_s:
                 return ["Prometheus has not evaluated the rules again"]
             alerts = [alert["labels"] for rule in group["rules"] for alert in rule["alerts"]]
-            return [labels for labels in alerts if labels.get("subject") not in SPEED]
+            return [labels for labels in alerts if labels.get("subject") not in ignored]
 
         _wait_until_empty(active)
         seconds = int(time.time() - since_s)
@@ -234,7 +241,7 @@ class Installation:
             for each in self._query(f'count_over_time(ALERTS{{alertstate="firing"}}[{seconds}s])')
         ]
         unexpected = [each for each in fired if each["alertname"] not in announced]
-        assert all(each.get("subject") in SPEED for each in unexpected), unexpected
+        assert all(each.get("subject") in ignored for each in unexpected), unexpected
 
     def _query(self, query: str) -> list[Any]:
         """Return the series of an instant query. There are none while Prometheus is starting."""

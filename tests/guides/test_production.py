@@ -14,7 +14,6 @@ scrapes more often, and the test answers questions with `--yes`.
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 import tempfile
@@ -162,19 +161,9 @@ def migrate_from_redis(site: Installation) -> None:
     assert "WRONGPASS" in site.attempt(old_login)[1]
 
 
-def follower_among(site: Installation, *nodes: str) -> str:
-    """Return the first of these nodes that is not the leader."""
-    leader = json.loads(site.attempt("ironkv status --json")[1])["leader"]
-    return next(node for node in nodes if node != leader)
-
-
-def transfer_leadership(site: Installation, *candidates: str) -> None:
-    """Make the proxy and the nodes open new connections, because the old ones would survive a mistake.
-
-    The doctor rightly warns of an eighth leader in ten minutes, and the week needs seven. So the steps choose
-    their leaders in such a way that the next step needs no transfer of its own, whoever was elected first.
-    """
-    site.run(f"ironkv members transfer {follower_among(site, *candidates)}")
+def transfer_leadership(site: Installation) -> None:
+    """Make the proxy and the nodes open new connections, because the old ones would survive a mistake."""
+    site.run("ironkv members transfer")
     site.application.wait_for_orders()
 
 
@@ -185,11 +174,11 @@ def run_ids(site: Installation) -> set[str]:
 def change_the_password(site: Installation) -> None:
     add_new, remove_old = blocks_of("security.md", "Change a password")
     site.run(f"cp {FOLDER}/app.secret old.secret\ncd {FOLDER}\n{add_new}")
-    transfer_leadership(site, "node2", "node3")
+    transfer_leadership(site)
     site.application.connect_to(site.url_of("app.secret.new"))
     site.run(f"cd {FOLDER}\n{remove_old}")
     assert OLD_SETTINGS not in install_new_bundles(site)
-    transfer_leadership(site, "node2", "node3")
+    transfer_leadership(site)
     assert "WRONGPASS" in site.attempt("IRONKV_PASSWORD=$(cat old.secret) redis-cli --user app PING")[1]
 
 
@@ -201,7 +190,7 @@ def renew_the_certificates(site: Installation) -> None:
             served = f"openssl s_client -connect {node}:{port} 2>/dev/null | openssl x509"
             new = f"tar -xOf {FOLDER}/{node}.tar node.pem | openssl x509"
             site.run(f"until cmp <({new}) <({served}); do sleep 1; done")
-    transfer_leadership(site, "node1", "node2")
+    transfer_leadership(site)
     assert run_ids(site) == before
 
 
@@ -255,18 +244,18 @@ def add_and_remove_a_machine(site: Installation) -> None:
 
 
 def undo_a_flush(site: Installation) -> None:
-    follower = follower_among(site, "node2", "node3")
-    stop, find, export, start_and_import = (filled(each, {"node2": follower}) for each in blocks_of(*UNDO))
+    stop, find, export, start_and_import = blocks_of(*UNDO)
+    site.run("ironkv members transfer node3")
     site.application.stop()  # it would report that an order cannot be read, if the flush came just then
     site.run("redis-cli -e FLUSHALL")
     site.application.start()
     site.application.stop()
     site.check_doctor()
-    site.run(stop, on=follower)
-    *_, mistake = site.run(find, on=follower).splitlines()  # the migration has flushed, too
+    site.run(stop, on="node2")
+    *_, mistake = site.run(find, on="node2").splitlines()  # the migration has flushed, too
     place = mistake.split()[0]
-    assert "merged the rescued data" in site.run(filled(export, {"4711": place}), on=follower)
-    site.run(filled(start_and_import, {"--replace": "--replace --yes"}), on=follower)
+    assert "merged the rescued data" in site.run(filled(export, {"4711": place}), on="node2")
+    site.run(filled(start_and_import, {"--replace": "--replace --yes"}), on="node2")
     site.application.start()
 
 
