@@ -211,6 +211,7 @@ def test_archive_credentials(monkeypatch: pytest.MonkeyPatch, capsys: pytest.Cap
     [
         ["root@node4"], ["node4:7000"], ["../node4"], ["10.0.0.256"], ["proxy"], ["--maxmemory=lots"],
         ["--maxmemory=0"], ["--name=a b"], ["--archive=file:///backups"], ["--proxy-port=6999"],
+        ["--remove=node9"], ["node4", "--remove=nod2"],
     ],
 )  # fmt: skip
 def test_bad_argument_changes_nothing(words: list[str]) -> None:

@@ -145,6 +145,7 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
     from ironkv.cli.production.authority import Authority, create_authority
 
     before = _inventory_of(folder)
+    _check_removed(folder, before.hosts, options.remove)
     hosts = _hosts(before.hosts, options.hosts, options.remove)
     own = _own_settings(folder, before, options)
     variables = _credentials(folder, options)
@@ -240,11 +241,21 @@ def _with_revision(revisions: list[str], content: object) -> list[str]:
     return revisions if revisions[-1:] == [revision] else [*revisions, revision]
 
 
+def _check_removed(folder: Path, hosts: list[str], removed: list[str]) -> None:
+    """Check that the folder lists the machines to remove. Raises WrongUsage.
+
+    If a bundle is missing, an interrupted run may have removed them already, and this run must complete it.
+    """
+    for host in removed:
+        if host not in hosts:
+            problem = f"--remove: {host} is not one of the machines"
+            if all((folder / _bundle_name(each)).exists() for each in hosts):
+                raise WrongUsage(problem)
+            output.warn(problem)
+
+
 def _hosts(before: list[str], added: list[str], removed: list[str]) -> list[str]:
     """Return the new list of machines. Raises WrongUsage."""
-    for host in removed:
-        if host not in before:  # no error, because an interrupted run may have removed the machine already
-            output.warn(f"--remove: {host} is not one of the machines")
     hosts = [host for host in dict.fromkeys([*before, *added]) if host not in removed]
     if removed and (len(hosts) < 2 or {*hosts}.isdisjoint(before)):
         raise WrongUsage(
