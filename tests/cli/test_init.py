@@ -156,6 +156,12 @@ def test_change_in_the_wrong_directory_creates_no_cluster(words: list[str]) -> N
     assert not FOLDER.exists()
 
 
+def test_change_in_an_empty_folder_creates_no_cluster() -> None:
+    FOLDER.mkdir()  # such as the mount point of a volume that is still locked
+    assert run("node4") == exit_status.USAGE
+    assert not snapshot()
+
+
 def test_no_bundle_of_a_larger_cluster_lists_only_its_own_machine() -> None:
     run("node1", "--name=shop")
     run("node2", "node3")

@@ -91,7 +91,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default=DEFAULT_FOLDER,
         help=f"folder to create or update (default: {DEFAULT_FOLDER})",
     )
-    option("--name", help="name of the cluster (default: ironkv)")
+    option(
+        "--name",
+        help="name of the cluster; required to create one of fewer than three machines (default: ironkv)",
+    )
     option("--maxmemory", metavar="SIZE", help="memory for the data on each node (default: 1gb)")
     option("--archive", type=_bucket, metavar="URL", help="back up continuously to this bucket")
     option(
@@ -121,9 +124,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     folder: Path = options.dir
     # `ironkv init node4` in the wrong working directory must not create a second cluster.
-    if not (folder.exists() or len(options.hosts) >= 3 or (options.hosts and options.name)):
+    if not ((folder / INVENTORY).exists() or len(options.hosts) >= 3 or (options.hosts and options.name)):
         raise WrongUsage(
-            f"{folder.absolute()} does not exist. To change a cluster, give its folder as --dir. To create a "
+            f"{folder.absolute()} has no cluster. To change a cluster, give its folder as --dir. To create a "
             "cluster, name three machines, or fewer together with --name"
         )
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
