@@ -63,6 +63,8 @@ def test_nothing_changes_before_all_checks_have_passed(network: Machines) -> Non
     identity = """'{"node": "node1", "cluster": "shop"}' > /var/lib/ironkv/node1/identity"""
     network.run("node1", f"mkdir -p /var/lib/ironkv/node1 && echo {identity}")
     assert_refused(network, INSTALL, "run `ironkv init --name shop` to keep this data")
+    network.run("node1", "sed -i s/node1/node2/ /var/lib/ironkv/node1/identity")
+    assert_refused(network, INSTALL, "the directory that belongs to node1")
     network.run("node1", "install -D /dev/null /etc/ironkv/node1.toml")
     assert_refused(network, INSTALL, "written by hand")
 

@@ -269,16 +269,21 @@ def _check_data_directory(directory: Path, settings: Settings) -> None:
         return
     try:
         identity = json.loads(file.read_bytes())
-        owner = identity["node"], identity["cluster"]
+        node = identity["node"]
+        cluster = identity["cluster"]
         dropped = {*identity.get("members", ())} - {each.id for each in settings.cluster.nodes}
     except (ValueError, KeyError, TypeError):
         raise Refused(f"{file} is damaged: see docs/guides/repair.md", exit_status.FATAL_ERROR) from None
-    if owner != (settings.node.id, settings.cluster.name):
+    if node != settings.node.id:
         raise Refused(
-            f"{directory} has the data of {owner[0]} in the cluster {owner[1]}, but the bundle is for "
-            f"{settings.node.id} in the cluster {settings.cluster.name}. A cluster cannot be renamed, so run "
-            f"`ironkv init --name {owner[1]}` to keep this data. Only if you no longer need the data, stop "
-            "the node and move the directory away"
+            f"{directory} has the data of {node}. Move it away, and put the directory that belongs to "
+            f"{settings.node.id} in its place, if there is one"
+        )
+    if cluster != settings.cluster.name:
+        raise Refused(
+            f"{directory} has the data of the cluster {cluster}, but the bundle is for the cluster "
+            f"{settings.cluster.name}. A cluster cannot be renamed, so run `ironkv init --name {cluster}` to "
+            "keep this data. Only if you no longer need the data, stop the node and move the directory away"
         )
     # A directory keeps the members of its first start until its log names others. Without a first write to
     # the log, the node would wait forever for the vote of a machine whose name was a typo.
