@@ -106,7 +106,7 @@ def test_second_run_completes_the_first_and_keeps_what_is_not_its_own(network: M
     assert_refused(network, f"{INSTALL.replace('node1', 'node2')} --behind-nat", "this machine is node1")
     printed = network.run("node1", INSTALL)
     assert "ironkv@node1 still runs" not in printed
-    assert "ironkv@node1 is not running" in printed
+    assert "ironkv@node1 is not running. To start it, run `systemctl enable --now ironkv@node1`" in printed
     assert network.run("node1", "systemctl show --property=MainPID --value ironkv@node1") == "0\n"
 
 

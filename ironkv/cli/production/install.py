@@ -151,7 +151,8 @@ def run(options: argparse.Namespace) -> int:
             running = "" if stopped else ", and the node and the proxy are running"
             print(f"{inventory.host}: the bundle is installed{running}")
         for service in stopped:
-            print(f"{inventory.host}: {service} is not running. To start it, run `systemctl start {service}`")
+            advice = f"To start it, run `systemctl enable --now {service}`"  # it may be disabled, too
+            print(f"{inventory.host}: {service} is not running. {advice}")
         for service in outdated:
             advice = "Do a rolling restart: docs/guides/upgrade.md#rolling-restart-and-upgrade"
             if service == PROXY:
