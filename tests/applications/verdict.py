@@ -93,7 +93,7 @@ def problems_with_defaults(application: str, counts: Counts, on_redis: Counts) -
     """Apply the second rule: with a library's defaults, no more goes wrong than on Redis.
 
     It is chance which requests are in flight when a fault begins. So the worker may lose one more fetch, and
-    each job that was being sent or run may run once more. None of that grows with the fault's duration.
+    each job that it held or that was being sent may run once more. None of that grows with the duration.
     """
     workload = WORKLOADS[application]
     limits = {

@@ -43,7 +43,7 @@ class Workload(NamedTuple):
     fetch: int = 1
     """Most jobs that the worker takes with one request. 0 if the jobs are requests, which no worker takes."""
     in_hand: int = 1
-    """Most jobs that the worker runs at a time."""
+    """Most jobs that the worker has taken and not acknowledged yet. It runs them during a fault, too."""
     backlog: Order | None = None
     """An order that the store has accepted before the load begins."""
     largest: Order | None = None
@@ -125,7 +125,7 @@ WORKLOADS: Final = {
         calls_per_s=2,
         job_s=1,
         fetch=16,
-        in_hand=8,
+        in_hand=16,
         backlog=Order("job", 300, 100),
     ),
     "BullMQ": Workload(JOB_QUEUES["BullMQ"], {"SETTINGS": code_of("celery.md", "BullMQ")[0]}, calls_per_s=4),
