@@ -479,6 +479,16 @@ def test_a_subscriber_that_needs_a_lost_shard_delays_no_write(made: Shards) -> N
     assert subscriber.is_closed
 
 
+def test_a_read_of_several_shards_waits_for_a_subscribe_to_one_of_its_keys(stage: Stage) -> None:
+    stage.ask("MSET a 1 b 2")
+    subscriber = stage.proxy.client()
+    stage.proxy.connect_s = 0.05
+    subscriber.send("SUBSCRIBE b")
+    assert stage.app.ask("MGET a b") == []
+    stage.shards.advance(200)
+    assert stage.app.take() == [[b"1", b"2"]]
+
+
 def test_a_subscriber_that_is_at_risk_at_two_shards_is_reported_once(made: Shards) -> None:
     """One machine often runs a node of each shard, so these nodes restart together."""
     stage = Stage(made, (3, 3))

@@ -72,20 +72,27 @@ def test_write_does_not_overtake_an_earlier_subscribe(proxy: VirtualProxy, app: 
     assert publisher.take() == [1]
 
 
-@pytest.mark.parametrize(("read", "reply"), [("GET result", b"done"), ("MGET result other", [b"done", None])])
+@pytest.mark.parametrize(
+    ("reads", "replies"),
+    [
+        (["GET result"], [b"done"]),
+        (["MGET other result"], [[None, b"done"]]),  # Celery names the results of a group in any order
+        (["GET other", "GET result"], [None, b"done"]),
+    ],
+)
 def test_read_of_the_channels_key_does_not_overtake_an_earlier_subscribe(
-    proxy: VirtualProxy, app: Application, read: str, reply: Any
+    proxy: VirtualProxy, app: Application, reads: list[str], replies: list[Any]
 ) -> None:
     """Celery subscribes to a running task's result, and then checks whether the result is already stored."""
     reader = proxy.client()
     bystander = proxy.client()
     app.end.write(encode([b"SUBSCRIBE", b"result"]))
     proxy.cluster.nodes["node1"].pause()
-    reader.send(read)
+    reader.send(*reads)
     assert bystander.ask("GET res", "PING") == [None, b"PONG"]
     proxy.cluster.leader().client().ask("SET result done", "PUBLISH result done")
     proxy.cluster.advance(200)
-    assert reader.take() == [reply]
+    assert reader.take() == replies
     assert not proxy.proxy.pending_channels
 
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from ironkv.proxy import replies
@@ -131,7 +131,7 @@ class GroupSender(ClientPart):
                 # Cut the request group before the next read, so that `_withhold_requests` sees that read.
                 candidates = islice(candidates, attempts.before_next_read(candidates))
         size, recorded, handling = plan_group(candidates, self._state.transaction)
-        if self._proxy.subscribing and self.waits_for_subscribers(has_writes=recorded > 0):
+        if self._proxy.subscribing and self.waits_for_subscribers(size, has_writes=recorded > 0):
             return False
         self._queue.held_at = None
         if recorded and self._client.takes_any_command and not self._backends.current.prepare_session():
@@ -168,16 +168,16 @@ class GroupSender(ClientPart):
         """Log that these requests are not sent to a further leader."""
         self._client.log_refusal(map(_name_for_log, requests))
 
-    def waits_for_subscribers(self, *, has_writes: bool) -> bool:
-        """Return whether the next request group must wait for an earlier SUBSCRIBE of another client.
+    def waits_for_subscribers(self, size: int, *, has_writes: bool) -> bool:
+        """Return whether the next `size` requests must wait for an earlier SUBSCRIBE of another client.
 
-        A read waits only if its first key has the name of the channel. To wait for a task that is already
-        running, Celery subscribes, and then checks with GET whether the result is stored. If the GET came
-        first, a worker behind another proxy could store and publish the result between the two.
+        Reads wait only if one of their arguments is the name of the channel. To wait for tasks that are
+        already running, Celery subscribes, and then checks with GET or MGET whether the results are stored.
+        If the read came first, a worker behind another proxy could store and publish a result in between.
         """
         proxy = self._proxy
-        args = self._requests[0]
-        if not (has_writes or (len(args) > 1 and args[1] in proxy.pending_channels)):
+        arguments = chain.from_iterable(islice(self._requests, size))
+        if not has_writes and proxy.pending_channels.keys().isdisjoint(arguments):
             return False
         if self._queue.held_at is None:
             self._queue.held_at = proxy.now
