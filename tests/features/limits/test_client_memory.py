@@ -47,6 +47,15 @@ def read_slowly(cluster: Cluster, clients: list[Client], count: int) -> list[obj
     return replies
 
 
+@pytest.mark.parametrize(("count", "is_closed"), [(30, False), (50, True)])
+def test_replies_behind_a_held_confirmation_count(cluster: Cluster, count: int, is_closed: bool) -> None:
+    client = cluster.nodes["node1"].client()
+    client.ask("HELLO 3")
+    cluster.cut = {("node1", "node3")}
+    client.ask("SUBSCRIBE a", *count * ["GET big"])
+    assert client.transport.aborted is is_closed
+
+
 def test_dump_that_exceeds_the_limit_alone_is_refused(cluster: Cluster) -> None:
     client = cluster.leader().client()
     assert client.ask(f"SETRANGE big {21 * MB} x") == [21 * MB + 1]
