@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.proxy.client.dispatcher import Dispatcher
 from ironkv.proxy.core import SUBSCRIBING_MAX_S
 from tests.node.virtual import Client, Cluster, Maker
 from tests.proxy.test_client_limits import MEGABYTE, configure
@@ -177,6 +178,20 @@ def test_the_first_request_of_a_stranger_holds_up_no_write(proxy: VirtualProxy, 
     proxy.client()
     stranger = Application(proxy, "127.0.0.1" if obstacle == "password" else "192.0.2.1", settles=False)
     stranger.connection.data_received(encode(["SUBSCRIBE", "a"]))
+    assert not proxy.proxy.subscribing
+
+
+def test_a_stranger_who_was_expected_to_need_no_password_holds_up_no_write(
+    proxy: VirtualProxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The hold ends with the leader's answer, however long the stranger's requests then take."""
+    configure(proxy, "requirepass", "secret")
+    proxy.proxy.is_default_user_open = True
+    stranger = Application(proxy, "127.0.0.1", settles=False)
+    stranger.connection.data_received(encode(["SUBSCRIBE", "a"]))
+    assert proxy.proxy.subscribing
+    monkeypatch.setattr(Dispatcher, "dispatch", lambda self: False)
+    proxy.cluster.settle()
     assert not proxy.proxy.subscribing
 
 
