@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from ironkv.admin.client.connection import encode
 from ironkv.request_rules.outage import FAILOVER_S, READ_S
 from tests.node.virtual import Maker
 from tests.proxy.test_outages import SCRIPT, Outage
@@ -163,6 +164,18 @@ def test_a_stranger_cannot_fill_the_memory_with_a_transaction(make_cluster: Make
     for _ in range(20):
         site.codes(*["SET k " + "x" * 10_000] * 10, ms=0)
     assert site.proxy.proxy.memory < 1 << 20
+
+
+def test_a_stranger_cannot_fill_the_memory_with_names_of_channels(make_cluster: Maker) -> None:
+    """The port refuses requests as fast as they come, so the limit of the input buffer would not help."""
+    site = Site(make_cluster, "no majority")
+    assert site.proxy is not None
+    site.fail()
+    site.client = site.connect()
+    disguised = encode(["GET", encode(["SUBSCRIBE", "a"]) * 100])
+    site.client.connection.data_received(disguised * 3 + encode(["SUBSCRIBE", "b"]))
+    assert site.codes(ms=100) == [DOWN] * 3
+    assert not site.proxy.proxy.pending_channels
 
 
 def test_the_pipeline_of_a_stranger_does_not_block_the_event_loop(make_cluster: Maker) -> None:

@@ -182,7 +182,8 @@ class ProxyClient(ClientPart):
         if may_subscribe and has_subscribe(data) and not self._socket.closing:
             self._queue.is_subscribing = is_logged_in
             self._queue.has_unparsed_subscribe = True
-            self._proxy.begin_subscribing(self, data)
+            # No limit covers the channels' names, so those of a client that may be a stranger are not kept.
+            self._proxy.begin_subscribing(self, data if is_logged_in else b"")
         return False
 
     def wait_for_tick(self) -> None:
