@@ -215,6 +215,18 @@ def test_expired_keys_do_not_pile_up_without_empty_entries() -> None:
         assert len(machine.keyspace.database(0)) == 1_500
 
 
+def test_expired_fields_do_not_pile_up_without_empty_entries() -> None:
+    machine = new_machine()
+    run(machine, 0, "HSET h lasting v")
+    sizes = []
+    for number in range(1, 10):
+        pairs = " ".join(f"{number}:{n} v" for n in range(1_500))
+        run(machine, 2_000 * number, f"HSETEX h PX 1 FIELDS 1500 {pairs}")
+        sizes.append(machine.keyspace.settled_bytes())
+        assert machine.keyspace.counters.expired_fields == 1_500 * (number - 1)
+    assert sizes[-1] == sizes[1]
+
+
 commands = st.sampled_from(
     [
         "SET {k} 1",
