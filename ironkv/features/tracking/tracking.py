@@ -211,6 +211,15 @@ class Tracking(Feature, Observer):
         """Add the keys that a client is about to read."""
         if tracked.mode.broadcast or database.keyspace is not self.keyspace or tracked not in self.clients:
             return  # scripts read a draft of the keyspace: see `CachedRead.script_ended`
+        try:
+            self._add(tracked, keys, database)
+        except Exception:
+            # A MemoryError may have left a key in the table that nobody observes, or one without its
+            # deadline. Later reads would find that key, and would rely on an invalidation that never comes.
+            self.invalidate_all()
+            raise
+
+    def _add(self, tracked: TrackedClient, keys: Sequence[bytes], database: Database) -> None:
         table = self._table
         was_empty = not table
         for key in keys:

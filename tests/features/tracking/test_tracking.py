@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import random
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.state.commands.scripting import read_keys
+from tests.node.exceptions import PlantedMemoryError
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 
 ALL = [b"invalidate", None]
@@ -36,6 +38,16 @@ def cluster(make_cluster: Maker) -> Cluster:
     cluster = make_cluster(on_follower_write="forward").boot()
     cluster.elect("node1")
     return cluster
+
+
+def test_lack_of_memory_in_one_read_leaves_no_cache_stale(cluster: Cluster) -> None:
+    leader = cluster.leader()
+    client = tracking(leader)
+    with mock.patch.object(leader.features.tracking, "_add_deadline", side_effect=PlantedMemoryError):
+        client.ask("GET a")
+    assert client.ask("GET a", "GET b") == [None, None]
+    leader.client().ask("MSET a 1 b 2")
+    assert client.take() == [invalid(b"a"), invalid(b"b")]
 
 
 # -- followers
