@@ -45,15 +45,22 @@ def test_each_exception_names_cells_that_exist() -> None:
 @pytest.mark.parametrize(("harm", "allowed"), [("lost", 3), ("reserved", 3), ("repeated", 7), ("exits", 2)])
 def test_defaults_may_exceed_redis_only_by_the_requests_in_flight(harm: str, allowed: int) -> None:
     on_redis = UNHARMED._replace(**{harm: 2})
-    assert not problems_with_defaults("BLPOP", UNHARMED._replace(**{harm: allowed}), on_redis)
-    assert problems_with_defaults("BLPOP", UNHARMED._replace(**{harm: allowed + 1}), on_redis)
+    assert not problems_with_defaults("BLPOP", "none", UNHARMED._replace(**{harm: allowed}), on_redis)
+    assert problems_with_defaults("BLPOP", "none", UNHARMED._replace(**{harm: allowed + 1}), on_redis)
+
+
+def test_with_defaults_a_worker_may_exit_only_where_an_exception_lets_it() -> None:
+    exited = UNHARMED._replace(exits=1)
+    assert not problems_with_defaults("RQ", "proxy-restarted", exited, UNHARMED)
+    assert problems_with_defaults("RQ", "proxy-restarted", UNHARMED._replace(exits=2), UNHARMED)
+    assert problems_with_defaults("RQ", "no-majority", exited, UNHARMED)
 
 
 def test_a_fault_that_has_not_reached_the_application_proves_nothing() -> None:
     missed = UNHARMED._replace(was_reached=False)
     assert problems_with_guide("RQ", "no-majority", missed)
-    assert problems_with_defaults("RQ", missed, UNHARMED)
-    assert problems_with_defaults("RQ", UNHARMED, missed)
+    assert problems_with_defaults("RQ", "no-majority", missed, UNHARMED)
+    assert problems_with_defaults("RQ", "no-majority", UNHARMED, missed)
 
 
 def test_the_table_marks_red_cells_and_has_redis_beside_ironkv() -> None:

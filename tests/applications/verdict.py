@@ -52,6 +52,14 @@ EXCUSES: Final = (
         "The worker loses its subscription, connects again, and puts its running jobs back into the queue.",
     ),
     Excuse(
+        ("RQ",),
+        ("proxy-restarted",),
+        ("reserved", "exits"),
+        1,
+        "RQ exits if its connection breaks during a job, as it does when Redis restarts. That job waits for "
+        "RQ's next cleanup.",
+    ),
+    Excuse(
         ("BullMQ",), OUTAGES, ("repeated",), 1, "The lock of the running job expires after 30 s of an outage."
     ),
 )
@@ -74,7 +82,8 @@ class Row(NamedTuple):
             if settings == GUIDE:
                 found[name] = problems_with_guide(application, self.plan.fault, counts)
             else:
-                found[name] = problems_with_defaults(application, counts, self.redis.counts[name])
+                on_redis = self.redis.counts[name]
+                found[name] = problems_with_defaults(application, self.plan.fault, counts, on_redis)
         if (share := self.ironkv.slow_share) is not None and share > SLOW_SHARE_MAX:
             found[BYSTANDER] = [f"{share:.0%} of its time in writes of more than {SLOW_WRITE_S} s"]
         return {name: problems for name, problems in found.items() if problems}
@@ -82,14 +91,19 @@ class Row(NamedTuple):
 
 def problems_with_guide(application: str, fault: str, counts: Counts) -> list[str]:
     """Apply the first rule: with the settings of the guides, nothing goes wrong."""
+    return _beyond(_excused(application, fault), counts)
+
+
+def _excused(application: str, fault: str) -> dict[str, int]:
+    """Return the bound of each harm, which is 0 without an exception."""
     limits = dict.fromkeys(HARMS, 0)
     for excuse in EXCUSES:
         if application in excuse.applications and fault in excuse.faults:
             limits |= dict.fromkeys(excuse.harms, excuse.bound)
-    return _beyond(limits, counts)
+    return limits
 
 
-def problems_with_defaults(application: str, counts: Counts, on_redis: Counts) -> list[str]:
+def problems_with_defaults(application: str, fault: str, counts: Counts, on_redis: Counts) -> list[str]:
     """Apply the second rule: with a library's defaults, no more goes wrong than on Redis.
 
     It is chance which requests are in flight when a fault begins. So the worker may lose one more fetch, and
@@ -100,7 +114,8 @@ def problems_with_defaults(application: str, counts: Counts, on_redis: Counts) -
         "lost": on_redis.lost + workload.fetch,
         "reserved": on_redis.reserved + workload.fetch,
         "repeated": on_redis.repeated + counts.in_flight + workload.in_hand,
-        "exits": on_redis.exits,
+        # If a worker can exit even with the guide's settings, it is chance whether it does so on Redis.
+        "exits": max(on_redis.exits, _excused(application, fault)["exits"]),
     }
     return _beyond(limits, counts) + ["the fault has not reached it on Redis"] * (not on_redis.was_reached)
 
