@@ -897,7 +897,7 @@ class Cluster:
             self.proxies.drain()
             self.proxies.check(self._leads())
         if self.workers is not None:
-            self.workers.check()
+            self.workers.check(self._leads())
 
     def _leads(self) -> Computer:
         leaders = self.leaders()

@@ -27,6 +27,7 @@ from tests.sim.checks import must
 from tests.sim.whole.callers import encode
 
 if TYPE_CHECKING:
+    from tests.sim.whole.computer import Computer
     from tests.sim.whole.proxies import Proxies
 
 BLOCKING: Final = (
@@ -109,15 +110,16 @@ class Workers:
             is_for_nobody = self._by_key[found[0]].is_known_to_have_left
             must(not is_for_nobody, f"{sender} waits for {found[0].decode()}, after the worker has left")
 
-    def check(self) -> None:
+    def check(self, leader: Computer) -> None:
+        assert leader.core is not None
         sockets = [client.socket for client in self._through_proxy]
         must(all(each.closing for each in sockets if each.ending), "the proxy keeps a worker that has left")
         for name, computer in self._cluster.computers.items():
             if computer.process is None:
                 continue
             # No leader serves a removed node, even after the storm. Requests that are not blocked wait there
-            # until their deadline, whether or not their client has left.
-            is_member = computer.core is not None and name in computer.core.configuration.everybody
+            # until their deadline, whether or not their client has left. It may have missed its removal.
+            is_member = name in leader.core.configuration.everybody
             knows_leader = computer.process.leading or computer.process.group.leader_to_ask() is not None
             has_leader = is_member and knows_leader
             for client in computer.process.server.clients.all:
