@@ -72,6 +72,10 @@ def run(cluster: Cluster, chance: Random, gap: str) -> None:
     world = cluster.world
     members = cluster.checks.configurations[-1][1]
     lost = cluster.computers[chance.choice(sorted(members.everybody))]
+    assert lost.process is not None
+    address = lost.process.address_book.own
+    if not gap and dict(members.addresses).get(lost.name, address) != address:
+        gap = "other address"  # `membership.added` sometimes gives a member an address that is not its own
     cluster.tell(f"the machine of {lost.name} is replaced; the gap in the proof is {gap or 'none'}")
     lost.crash()
     lost.beyond_help = "it is replaced"
