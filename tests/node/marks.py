@@ -16,21 +16,23 @@ MARK = "marked!"
 STALL_MS = 1_500
 
 
-def watch_marks(node: OpenNode, hit: Callable[[bytes, Client, Callable[[], None]], bool]) -> None:
+def watch_marks(node: OpenNode, hit: Callable[[bytes, Client, Callable[[], bool]], bool]) -> None:
     """Call `hit` with the mark and the client before the node runs a marked request.
 
     Any node runs a read, and only the leader runs other commands. The commands of a transaction run at its
-    EXEC. If `hit` returns True, the request waits until the function in its third argument is called.
+    EXEC. If `hit` returns True, the request waits until the function in its third argument is called. That
+    function returns whether the request has run then.
     """
     executors = node.server.loop.executors
     prefix = MARK.encode()
     released: dict[Client, bytes] = {}
     """Mark of the request that has had its stall, by client."""
 
-    def release(client: Client, mark: bytes) -> None:
+    def release(client: Client, mark: bytes) -> bool:
         released[client] = mark
         client.resume()
         node.server.loop.run(client)
+        return client not in released
 
     def run(executor: Executor, client: Client, command: Command, args: Args) -> bool:
         queue = client.state(TransactionQueue)
@@ -88,7 +90,7 @@ class Marks:
         core = self._cluster.nodes[name].core
         core._become_candidate = lambda *_: None
 
-    def _hit(self, node: VirtualNode, mark: bytes, client: Client, release: Callable[[], None]) -> bool:
+    def _hit(self, node: VirtualNode, mark: bytes, client: Client, release: Callable[[], bool]) -> bool:
         if self.waits_for_earlier_writes and client.pending:
             self._cluster.at(1, client.resume)
             return True

@@ -62,7 +62,7 @@ class MarkedRequests:
             mark = b"%b%d" % (MARK.encode(), len(self._requests))
             self._latest = self._requests[mark] = MarkedRequest(self, mark)
 
-    def _hit(self, computer: Computer, mark: bytes, client: Client, release: Callable[[], None]) -> bool:
+    def _hit(self, computer: Computer, mark: bytes, client: Client, release: Callable[[], bool]) -> bool:
         cluster = self.cluster
         request = self._requests[mark]
         if not cluster.stormy:
@@ -72,7 +72,7 @@ class MarkedRequests:
         if request.crashes:
             raise Crash
         computer.pause()
-        computer.do(release)
+        computer.do(partial(request.end_stall, computer, release))
         life = computer.life
         cluster.world.after(STALL_MS, lambda: computer.resume() if computer.life == life else None)
         return True
@@ -169,6 +169,19 @@ class MarkedRequest(asyncio.Protocol):
         lost = self._hit_terms - self._cluster.checks.transfers - {term}
         must(len(lost) < 2, f"{self} hits the leader of term {term}, after those of {sorted(lost)}")
         self._hit_terms.add(term)
+
+    def end_stall(self, computer: Computer, release: Callable[[], bool]) -> None:
+        """Let the request continue on the node that it has stalled.
+
+        The stall comes just before the request runs. The node may then put the request back, for example an
+        EXEC that must wait for the client's earlier write. A real request would not have stalled the node by
+        then, so the client's own node rightly counts no attempt. Other senders cannot tell, and count one.
+        """
+        assert computer.core is not None
+        term = computer.core.term
+        has_run = release()
+        if not has_run and computer is self._node:
+            self._hit_terms.discard(term)
 
     def check(self, values: list[bytes]) -> None:
         must(self.is_over, f"{self} gets no reply after the storm: {self.replies}")
