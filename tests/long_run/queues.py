@@ -141,16 +141,24 @@ class JobLedger:
                 # A loss shows only when the backlog is closed, so that is when this excuse expires.
                 self._excuses += [Excuse(LOST, jobs, math.inf)] * library.in_hand
             if is_busy or any(words in text for words in library.repeats_after):
-                self._excuses += [Excuse(REPEATED, jobs, self._clock() + REPEAT_WITHIN_S)] * library.in_hand
+                # RQ puts the job at the end of the queue, so the time counts from the end of a backlog.
+                has_backlog = len(self.waiting) > NEAR_JOBS
+                expires_at = math.inf if has_backlog else self._clock() + REPEAT_WITHIN_S
+                self._excuses += [Excuse(REPEATED, jobs, expires_at)] * library.in_hand
 
     def close_backlog(self) -> None:
-        """Report the jobs that still wait as lost."""
+        """Report the jobs that still wait as lost, and let the excuses of this backlog expire."""
         with self._lock:
             if lost := sorted(self.waiting):
                 text = f"{self._library.name} has lost {len(lost)} jobs, such as {lost[:10]}"
                 self._report(text, LOST, lost)
             self.waiting.clear()
-            self._excuses = [each for each in self._excuses if each.fate != LOST]
+            latest = self._clock() + REPEAT_WITHIN_S
+            self._excuses = [
+                each._replace(expires_at=min(each.expires_at, latest))
+                for each in self._excuses
+                if each.fate != LOST
+            ]
 
     def _report(self, text: str, fate: str, jobs: Sequence[int]) -> None:
         if all(self._use_excuse(fate, job) for job in jobs):

@@ -49,6 +49,7 @@ def test_the_month_allows_only_busy(recorder: Recorder, error: str, violations: 
 @pytest.mark.parametrize("is_busy", [False, True])
 def test_a_job_that_waits_for_a_long_script_is_not_lost(recorder: Recorder, is_busy: bool) -> None:
     queue = JobQueue(RQ, "", recorder, backlog=1)
+    queue.ledger = JobLedger(RQ, recorder, clock=lambda: now)
     with queue.ledger.submitting(1) as payloads:
         now = 0.0
 
@@ -120,6 +121,24 @@ def test_an_excuse_expires(recorder: Recorder) -> None:
     assert recorder.violations == 1
 
 
+def test_a_job_may_run_again_behind_a_backlog_but_not_long_after_it(recorder: Recorder) -> None:
+    now = 0.0
+    ledger = JobLedger(RQ, recorder, clock=lambda: now)
+    with ledger.submitting(1_000) as (first, second, *backlog):
+        pass
+    for payload in (first, second):
+        ledger.note_done(payload)
+        ledger.note_error_of_worker(BUSY)
+    now += 2 * REPEAT_WITHIN_S
+    for payload in (*backlog, first):
+        ledger.note_done(payload)
+    ledger.close_backlog()
+    assert recorder.violations == 0
+    now += REPEAT_WITHIN_S
+    ledger.note_done(second)
+    assert recorder.violations == 1
+
+
 @pytest.mark.parametrize("has_met_long_script", [False, True])
 def test_a_worker_may_exit_only_after_busy(recorder: Recorder, has_met_long_script: bool) -> None:
     queue = JobQueue(RQ, "", recorder, backlog=1)
@@ -130,7 +149,7 @@ def test_a_worker_may_exit_only_after_busy(recorder: Recorder, has_met_long_scri
 
 
 def test_a_job_in_doubt_may_run_or_not_but_only_with_its_payload(recorder: Recorder) -> None:
-    ledger = JobLedger(RQ, recorder)
+    ledger = JobLedger(RQ, recorder, clock=lambda: 0)
     with contextlib.suppress(InDoubt), ledger.submitting(2) as payloads:
         raise InDoubt
     ledger.note_done(payloads[0])
