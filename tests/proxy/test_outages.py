@@ -381,6 +381,15 @@ def test_a_half_closed_client_outlasts_a_failover(make_cluster: Maker, way: str,
     assert outage.codes() == [1, 2]
 
 
+def test_a_half_closed_client_outlasts_two_seconds_without_a_leader(outage: Outage) -> None:
+    """A failover can take that long with an election timeout of 1 s. The ones above are much faster."""
+    outage.begin()
+    outage.client.send("INCR n", "INCR n")
+    outage.half_close()
+    assert outage.codes(ms=2_000) == []
+    assert outage.end() == [1, 2]
+
+
 def test_the_requests_of_a_closed_connection_run_while_there_is_a_leader(outage: Outage) -> None:
     assert outage.read(f"CLIENT PAUSE {LONG_MS:.0f} WRITE") == b"OK"
     outage.client.send("INCR n")
