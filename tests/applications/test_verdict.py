@@ -56,6 +56,13 @@ def test_with_defaults_a_worker_may_exit_only_where_an_exception_lets_it() -> No
     assert problems_with_defaults("RQ", "no-majority", exited, UNHARMED)
 
 
+@pytest.mark.parametrize(("exits", "is_red"), [(0, True), (1, False)])
+def test_celery_may_leave_jobs_reserved_only_if_it_has_exited(exits: int, is_red: bool) -> None:
+    counts = UNHARMED._replace(reserved=2, exits=exits)
+    assert bool(problems_with_guide("Celery", "proxy-restarted", counts)) is is_red
+    assert bool(problems_with_defaults("Celery", "proxy-restarted", counts, UNHARMED)) is is_red
+
+
 def test_a_fault_that_has_not_reached_the_application_proves_nothing() -> None:
     missed = UNHARMED._replace(was_reached=False)
     assert problems_with_guide("RQ", "no-majority", missed)

@@ -29,6 +29,8 @@ class Excuse(NamedTuple):
     harms: tuple[str, ...]
     bound: int
     reason: str
+    needs_exit: bool = False
+    """Whether the exception holds only if the worker has exited."""
 
 
 OUTAGES: Final = (
@@ -46,10 +48,27 @@ EXCUSES: Final = (
     ),
     Excuse(
         CELERY,
-        ("all-killed", "proxy-cut-off", "proxy-restarted"),
+        ("no-majority", "all-killed", "proxy-cut-off", "proxy-restarted"),
         ("repeated",),
         2,
         "The worker loses its subscription, connects again, and puts its running jobs back into the queue.",
+    ),
+    Excuse(
+        CELERY,
+        ("proxy-restarted",),
+        ("exits",),
+        1,
+        "The test stops the proxy before it starts the next one. Celery 5.7 exits if a connection is refused "
+        "while it puts its jobs back, as it does when Redis restarts.",
+    ),
+    Excuse(
+        CELERY,
+        ("proxy-restarted",),
+        ("reserved",),
+        11,
+        "Only after that exit, the worker's jobs wait for `visibility_timeout`: two with the guide's "
+        "settings or eight with the defaults, and three with a countdown.",
+        needs_exit=True,
     ),
     Excuse(
         ("RQ",),
@@ -91,13 +110,15 @@ class Row(NamedTuple):
 
 def problems_with_guide(application: str, fault: str, counts: Counts) -> list[str]:
     """Apply the first rule: with the settings of the guides, nothing goes wrong."""
-    return _beyond(_excused(application, fault), counts)
+    return _beyond(_excused(application, fault, counts), counts)
 
 
-def _excused(application: str, fault: str) -> dict[str, int]:
+def _excused(application: str, fault: str, counts: Counts) -> dict[str, int]:
     """Return the bound of each harm, which is 0 without an exception."""
     limits = dict.fromkeys(HARMS, 0)
     for excuse in EXCUSES:
+        if excuse.needs_exit and not counts.exits:
+            continue
         if application in excuse.applications and fault in excuse.faults:
             limits |= dict.fromkeys(excuse.harms, excuse.bound)
     return limits
@@ -110,12 +131,13 @@ def problems_with_defaults(application: str, fault: str, counts: Counts, on_redi
     each job that it held or that was being sent may run once more. None of that grows with the duration.
     """
     workload = WORKLOADS[application]
+    # If a worker can exit even with the guide's settings, it is chance whether it does so on Redis.
+    excused = _excused(application, fault, counts)
     limits = {
         "lost": on_redis.lost + workload.fetch,
-        "reserved": on_redis.reserved + workload.fetch,
+        "reserved": max(on_redis.reserved + workload.fetch, excused["reserved"]),
         "repeated": on_redis.repeated + counts.in_flight + workload.in_hand,
-        # If a worker can exit even with the guide's settings, it is chance whether it does so on Redis.
-        "exits": max(on_redis.exits, _excused(application, fault)["exits"]),
+        "exits": max(on_redis.exits, excused["exits"]),
     }
     return _beyond(limits, counts) + ["the fault has not reached it on Redis"] * (not on_redis.was_reached)
 
