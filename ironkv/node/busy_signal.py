@@ -2,12 +2,14 @@
 
 A slow request blocks the event loop, so a leader's timers cannot send heartbeats, and the followers would
 elect another leader. But Python runs signal handlers even in the middle of other code. So a timer
-(`replication.peers.probes.CpuTimer`) sends a signal about ten times per second of CPU time, and the handler:
+(`replication.peers.probes.CpuTimer`) sends signals, and about ten times per second of CPU time the handler:
 
 - sends the peers a *busy heartbeat*, which says that this node is still alive;
-- aborts a read that has run for too long, or that is using up the free memory;
+- aborts a read that has run for too long;
 - makes further requests wait until the event loop has run Raft's overdue timer;
 - aborts a write that exceeds its limits while the leader tests it before logging it (`server.dry_runs`).
+
+Ten times as often, the handler aborts a read or such a write that is using up the free memory.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ OTHER_WORK_S: Final = 2.0
 This does not apply to reads, or to work that any other leader would have to do as well, such as a write.
 """
 GROWTH_BYTES: Final = 256 << 10
-"""Bytes by which the process must grow between two signals before a read is aborted for lack of memory."""
+"""Bytes by which the process must grow during a read before the read is aborted for lack of memory."""
 
 
 class BusySignal:
@@ -50,25 +52,48 @@ class BusySignal:
         self._blocked = server.blocked
         self._runner = runner
         self._exchange = exchange
-        self._size = process_memory.resident_bytes()
-        """Bytes of the process at the last signal."""
-        self._has_grown = False
-        """Whether the process grew by at least `GROWTH_BYTES` between the last two signals."""
+        self._reading_client: int | None = None
+        """Id of the client whose read the last signal has met; 0 for a script, and None for other work."""
+        self._size_at_read = 0
+        """Bytes of the process at the first of the consecutive signals that have met this client's reads."""
 
     def handle(self, frame: FrameType | None, used_s: float) -> None:
         """Handle a timer signal that has interrupted the stack frame `frame`.
 
-        `used_s` is the CPU time in seconds that this thread has used since the last signal. To abort the
+        `used_s` is the CPU time in seconds that this thread has used since the last call. To abort the
         running request, this method raises an exception, which propagates into the interrupted code.
         """
         blocked_s = clock.boot_s() - self._group.cron.now_s
-        size = process_memory.resident_bytes()
-        self._has_grown = size >= self._size + GROWTH_BYTES
-        self._size = size
         if frame is not None and 1000 * blocked_s > 2 * self._group.settings.raft.heartbeat_ms:
             self.on_blocked(frame, blocked_s, used_s)
         if (meter := meter_of(frame)) is not None:
             self._on_write(meter)
+
+    def check_memory(self, frame: FrameType | None) -> None:
+        """Abort the request that runs in `frame`, as `handle` does, if it is using up the free memory."""
+        reader = reader_of(frame)
+        if (meter := meter_of(frame)) is not None:
+            self._reading_client = None
+            meter.check_running()
+        elif frame is None or reader is None:
+            self._reading_client = None
+        elif self._runner.context is not None and self._runner.running is None:
+            if self._takes_last_memory(0):
+                interrupt(frame, TakesLong)  # in the script's thread, the read is aborted like any other
+        elif self._takes_last_memory(reader.f_locals["client"].id):
+            interrupt(frame, ReadOutOfMemory)
+
+    def _takes_last_memory(self, client_id: int) -> bool:
+        """Note that a signal has met a read, and return whether that read has exhausted the free memory.
+
+        The process must have grown while consecutive signals have met reads of this client. Otherwise any GET
+        that a signal happens to meet would fail on a full machine.
+        """
+        size = process_memory.resident_bytes()
+        if client_id != self._reading_client:
+            self._reading_client = client_id
+            self._size_at_read = size
+        return size >= self._size_at_read + GROWTH_BYTES and free_for_query() < 0
 
     def _on_write(self, meter: WriteMeter) -> None:
         """Abort a write that exceeds its limits while the leader is testing it, before the write is logged.
@@ -106,7 +131,7 @@ class BusySignal:
             interrupt(frame, TakesLong)  # the script begins again in its thread
 
     def _on_read(self, frame: FrameType, reader: FrameType, used_s: float) -> None:
-        """Charge CPU time to a running read outside of a script, and abort the read if it exceeds a limit.
+        """Charge CPU time to a running read outside of a script, and abort the read if its time is up.
 
         `reader` is the stack frame of the function that runs the read. Every such function has arguments
         named `client` and `command`, from which this method learns whose read it is.
@@ -121,7 +146,3 @@ class BusySignal:
             self._group.links.send_busy_heartbeat()
         if timer.is_up:
             interrupt(frame, ReadInterrupted)
-        elif self._has_grown and free_for_query() < 0:
-            # A read can take hundreds of megabytes before its time is up. Without the growth, any GET that a
-            # signal happens to meet would fail on a full machine.
-            interrupt(frame, ReadOutOfMemory)

@@ -78,7 +78,7 @@ class Node:
         self.busy_signal = BusySignal(
             self.server, self.features.scripts.runner, self.features.pubsub.exchange
         )
-        self._cpu_timer = CpuTimer(self.busy_signal.handle)
+        self._cpu_timer = CpuTimer(self.busy_signal.handle, self.busy_signal.check_memory)
         self._stall_watch = StallWatch(self.group.machine, self.group.persistence.directory.path)
 
     def run_for_console(

@@ -87,7 +87,7 @@ def whole_huge_key(client: Attacker) -> None:
     client.send_and_leave(["EVAL", "return #redis.call('hgetall', KEYS[1])", 1, KEY])
 
 
-def _fill_stream(client: Attacker) -> None:
+def fill_stream(client: Attacker) -> None:
     """Make a stream that takes 30 MB, and over 400 MB once its entries are decoded."""
     fields = flat((f"f{number}", 10 + number) for number in range(100))
     client.prepare(*[["XADD", KEY, "*", *fields]] * 75_000)
@@ -96,7 +96,7 @@ def _fill_stream(client: Attacker) -> None:
 @attack
 def whole_huge_stream(client: Attacker) -> None:
     """Send XREADGROUP and XRANGE without COUNT to a long stream."""
-    _fill_stream(client)
+    fill_stream(client)
     client.prepare(["XGROUP", "CREATE", KEY, "g", 0])
     client.send_and_leave(["XREADGROUP", "GROUP", "g", "c", "STREAMS", KEY, ">"])
     client.send_and_leave(["XRANGE", KEY, "-", "+"])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -9,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.client.connection import ErrorReply, info
+from ironkv.features.memory.machine_memory import OTHERS_IN_CONTAINER
 from ironkv.testing import Cluster
 from tests.long_run.attacker import Attacker
-from tests.long_run.attacks import ATTACKS, fill
+from tests.long_run.attacks import ATTACKS, KEY, fill, fill_stream
 from tests.long_run.containers import NoContainer, control_group
 from tests.sizes.campaign import MEMORY_MB
 
@@ -74,6 +76,21 @@ def test_endless_script_that_writes_gets_oom_and_changes_nothing(cluster: Cluste
         with pytest.raises(ErrorReply, match=r"^OOM"):
             client.call("EVAL", f"local kept = {{}} for i = 1, math.huge do {step} end", 0)
         assert client.call("DBSIZE") == 0
+
+
+def test_huge_reads_on_a_full_leader_stay_within_its_share_of_the_container(cluster: Cluster) -> None:
+    """It is chance how long before a check a read reaches the reserve, so one read would prove little."""
+    with careless_client(cluster) as client, cluster.wait_for_leader().connect(300) as reader:
+        fill_stream(client)
+        fill(client, 1_000_000)
+        process = Path("/proc", info(reader.call("INFO", "server"))["process_id"])
+        for _ in range(20):
+            (process / "clear_refs").write_text("5")  # resets the peak
+            with pytest.raises(ErrorReply, match=r"^OOM"):
+                reader.call("XRANGE", KEY, "-", "+")
+            sizes_kb = dict(re.findall(r"(\w+):\s+(\d+) kB", (process / "status").read_text()))
+            peak = (int(sizes_kb["VmHWM"]) - int(sizes_kb["RssFile"])) << 10
+            assert peak < (MEMORY_MB << 20) - OTHERS_IN_CONTAINER
 
 
 def test_refill_through_a_change_of_leader_ends_no_node(cluster: Cluster) -> None:

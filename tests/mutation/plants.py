@@ -2412,6 +2412,20 @@ PLANTS: Final = (
     ),
     # -- long reads
     Plant(
+        "read memory: a script on the event loop may take the last memory",
+        "node/busy_signal.py",
+        "if self._takes_last_memory(0):",
+        "if False:",
+        ("tests/server/test_long_reads.py",),
+    ),
+    Plant(
+        "read memory: a read is blamed for the memory of another client's read",
+        "node/busy_signal.py",
+        "if client_id != self._reading_client:",
+        "if self._reading_client is None:",
+        ("tests/server/test_long_reads.py",),
+    ),
+    Plant(
         "U2: a leader lets a read go on when its time is up",
         "node/busy_signal.py",
         "            interrupt(frame, ReadInterrupted)",
@@ -2466,8 +2480,8 @@ PLANTS: Final = (
     Plant(
         "U6: a read within an entry is taken for a write",
         "node/busy_signal.py",
-        "        reader = reader_of(frame)",
-        "        reader = None if self._group.keyspace.applying else reader_of(frame)",
+        "context\n        reader = reader_of(frame)",
+        "context\n        reader = None if self._group.keyspace.applying else reader_of(frame)",
         LONG_READS,
     ),
     Plant(
@@ -3471,8 +3485,8 @@ PLANTS: Final = (
     Plant(
         "the signal ends no write on a draft",
         "node/busy_signal.py",
-        "        meter.check_running()\n",
-        "",
+        "        meter.check_running()\n        if ",
+        "        if ",
         ("tests/server/test_dry_runs.py",),
     ),
     Plant(

@@ -12,13 +12,20 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.interruption import interruptible
 from ironkv.server.connection import FULL
-from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.table import TABLE
 from ironkv.state.keyspace.database import Database
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.system import clock
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
-from tests.server.long_reads import READ_LIMIT_S, at_each_step, is_ended, signal, slow_down
+from tests.server.long_reads import (
+    READ_LIMIT_S,
+    at_each_lookup,
+    at_each_step,
+    grow,
+    is_ended,
+    signal,
+    slow_down,
+)
 
 pytestmark = pytest.mark.extended
 
@@ -125,27 +132,30 @@ def test_the_wait_for_a_processor_does_not_end_a_read(
 
 
 @pytest.mark.sweep
+@pytest.mark.parametrize("read", ["SCARD slow", "EVAL_RO return(redis.call('SCARD','slow')) 0"])
 @pytest.mark.parametrize(("growth", "free"), [(1 << 20, -1), (0, -1), (1 << 20, 0)])
 def test_every_node_ends_a_read_that_takes_the_last_memory(
-    any_node: VirtualNode, monkeypatch: pytest.MonkeyPatch, growth: int, free: int
+    any_node: VirtualNode, monkeypatch: pytest.MonkeyPatch, read: str, growth: int, free: int
 ) -> None:
-    size = 1 << 40
-    find = Database.find
-
-    def growing(database: Database, key: bytes, *more: bool) -> Any:
-        nonlocal size
-        size += growth
-        with monkeypatch.context() as blocked:
-            blocked.setattr(any_node.group.cron, "now_s", any_node.group.cron.now_s - 1)
-            any_node.busy_signal.handle(sys._getframe(), 0.1)
-        return find(database, key, *more)
-
-    monkeypatch.setattr(process_memory, "resident_bytes", lambda: size)
-    monkeypatch.setattr("ironkv.node.busy_signal.free_for_query", lambda: free)
-    any_node.busy_signal.handle(None, 0.1)
-    monkeypatch.setattr(Database, "find", growing)
-    (reply,) = ask(any_node.client(), "SCARD slow")
+    """The read has only just begun, so the event loop does not count as blocked yet."""
+    at_each_lookup(monkeypatch, any_node, b"slow", lambda frame: grow(any_node, frame, [0, growth], free))
+    (reply,) = ask(any_node.client(), read)
     assert str(reply).startswith("-OOM the node has too little free memory" if growth and free else "1")
+
+
+@pytest.mark.parametrize("is_same_client", [False, True])
+def test_a_short_read_is_not_blamed_for_the_memory_of_other_work(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, is_same_client: bool
+) -> None:
+    sizes = iter([0, 1 << 30])
+    at_each_lookup(monkeypatch, leader, b"k", lambda frame: grow(leader, frame, [next(sizes)], free=-1))
+    client = leader.client()
+    assert ask(client, "SCARD k") == [0]
+    if is_same_client:
+        leader.busy_signal.check_memory(sys._getframe())
+    else:
+        client = leader.client()
+    assert ask(client, "SCARD k") == [0]
 
 
 @pytest.mark.parametrize("name", ["call", "pcall"])

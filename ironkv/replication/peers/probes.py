@@ -49,6 +49,12 @@ ANSWER_S: Final = 0.025
 
 BUSY_CPU_S: Final = 0.1
 """Seconds of CPU time between two busy heartbeats."""
+SIGNAL_CPU_S: Final = 0.01
+"""Seconds of CPU time between two signals, each of which checks the memory of the running request.
+
+An XRANGE can allocate more than 500 MB in a second. With a check only every `BUSY_CPU_S`, it would use up the
+node's reserve between two checks, and get the node OOM-killed.
+"""
 
 
 class CpuTimer:
@@ -56,27 +62,51 @@ class CpuTimer:
 
     The handler can interrupt the main thread between any two bytecode instructions. So `busy` must not change
     anything that the interrupted code relies on. Its arguments are the interrupted stack frame, and the
-    seconds of CPU time that the thread has used since the last signal.
+    seconds of CPU time that the thread has used since the last call. `check_memory` gets that frame at every
+    signal, and the same rule applies to it.
     """
 
-    def __init__(self, busy: Callable[[FrameType | None, float], None]) -> None:
+    def __init__(
+        self,
+        busy: Callable[[FrameType | None, float], None],
+        check_memory: Callable[[FrameType | None], None],
+    ) -> None:
         self._busy = busy
+        self._check_memory = check_memory
         self._used_s = clock.cpu_s()
+        self._signals = 0
+        """Number of signals since `_used_s` was measured."""
+        self._is_handling = False
 
     def start(self) -> None:
         signal.signal(signal.SIGPROF, self._expired)
         signal.siginterrupt(signal.SIGPROF, False)  # LMDB would treat an interrupted sync as a failed one
-        signal.setitimer(signal.ITIMER_PROF, BUSY_CPU_S, BUSY_CPU_S)
+        signal.setitimer(signal.ITIMER_PROF, SIGNAL_CPU_S, SIGNAL_CPU_S)
 
     def stop(self) -> None:
         signal.setitimer(signal.ITIMER_PROF, 0.0)
 
     def _expired(self, number: int, frame: FrameType | None) -> None:
-        """Handle the signal. The process has used the time, but perhaps in other threads."""
-        before = self._used_s
-        self._used_s = clock.cpu_s()
-        if self._used_s - before > BUSY_CPU_S / 4:
-            self._busy(frame, self._used_s - before)
+        if self._is_handling:  # an abort from a nested signal could cut off a heartbeat
+            return
+        self._is_handling = True
+        try:
+            self._report_if_due(frame)
+            self._check_memory(frame)
+        finally:
+            self._is_handling = False
+
+    def _report_if_due(self, frame: FrameType | None) -> None:
+        """Call `busy` if the process has used `BUSY_CPU_S`, unless other threads have used nearly all."""
+        self._signals += 1
+        used_s = clock.cpu_s() - self._used_s
+        # All signals during one call into C arrive as one, so their number alone can be too low.
+        if max(self._signals * SIGNAL_CPU_S, used_s) < BUSY_CPU_S:
+            return
+        self._signals = 0
+        self._used_s += used_s
+        if used_s > BUSY_CPU_S / 4:
+            self._busy(frame, used_s)
 
 
 class PeerProber:

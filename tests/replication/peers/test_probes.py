@@ -13,6 +13,7 @@ from ironkv.raft.config import HardState, RaftConfig
 from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import Append, Entry, PreVote
 from ironkv.replication.peers.probes import BUSY_LIMIT_S, CpuTimer, PeerProber
+from ironkv.system import clock
 from ironkv.testing import free_ports, wait_for
 from tests.replication.peers.test_links import End, run, until
 
@@ -100,10 +101,32 @@ def test_only_busy_heartbeats_of_the_current_leader_count(sender: str, term: int
     assert asks_for_votes(told, 700.0)
 
 
+@pytest.mark.parametrize(
+    ("own_s", "reports"),
+    [(0.01, 2), (0.004, 2), (0.001, 0), (0.5, 20)],
+    ids=["alone", "beside a thread", "other threads only", "long calls into C"],
+)
+def test_the_cpu_timer_checks_the_memory_more_often_than_it_reports(own_s: float, reports: int) -> None:
+    """`own_s` is the main thread's CPU time between two calls of the signal's handler."""
+    used_s = 0.0
+    calls: list[str] = []
+
+    def busy(frame: object, seconds: float) -> None:
+        calls.append("busy")
+        timer._expired(0, None)  # a nested signal is ignored
+
+    with clock.injected(clock.SYSTEM._replace(cpu_s=lambda: used_s)):
+        timer = CpuTimer(busy, lambda frame: calls.append("memory"))
+        for _ in range(20):
+            used_s += own_s
+            timer._expired(0, None)
+    assert (calls.count("busy"), calls.count("memory")) == (reports, 20)
+
+
 @pytest.mark.speed
 def test_the_cpu_timer_reports_computing_but_not_sleeping_threads() -> None:
     reports: list[float] = []
-    timer = CpuTimer(lambda frame, used_s: reports.append(time.monotonic()))
+    timer = CpuTimer(lambda frame, used_s: reports.append(time.monotonic()), lambda frame: None)
     timer.start()
     try:
         until = time.monotonic() + 60

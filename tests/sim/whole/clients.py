@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from ironkv.server import connection
 from tests.node.virtual import Error
-from tests.server.long_reads import is_ended
+from tests.server.long_reads import OUT_OF_MEMORY, is_ended
 from tests.sim.checks import must
 from tests.sim.whole import scenes
 from tests.sim.whole.caches import Cache
@@ -222,7 +222,8 @@ class Client(Caller):
             # The disk became full between EXEC and the run of its scripts.
             op.kind = "get"
             reply = reply[1]
-        if op.kind == "append and get" and isinstance(reply, list) and is_ended(reply[1]):
+        has_read = op.kind == "append and get" and isinstance(reply, list)
+        if has_read and (is_ended(reply[1]) or OUT_OF_MEMORY in str(reply[1])):
             # The write takes effect without the read.
             op.kind = "append"
             reply = reply[0]

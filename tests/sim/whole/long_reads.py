@@ -2,6 +2,7 @@
 
 No time passes meanwhile. Most signals only make further reads wait for the Raft timer. In runs with scenes,
 some also say that the read has taken a part of the leader's limit, or all of it. Then the read must end.
+Others find that the read has taken the free memory.
 A signal may also arrive as any request begins, and then makes all further requests wait.
 """
 
@@ -20,7 +21,7 @@ from ironkv.server.reads import Reads
 from ironkv.state.commands.table import Command, command_named
 from ironkv.state.keyspace.draft import DraftDatabase
 from ironkv.state.keyspace.keyspace import Database
-from tests.server.long_reads import is_ended, signal
+from tests.server.long_reads import grow, is_ended, signal
 from tests.sim.whole import seeds
 from tests.sim.whole.computer import Broken
 
@@ -40,6 +41,10 @@ class LongReads:
         is_held = cluster.seed not in seeds.NEVER_HELD
         self._share_of_requests = self._beginnings.choice((0.0, 0.002, 0.01)) if is_held else 0.0
         """Share of the requests that get a signal when they begin."""
+        self._growth = cluster.knobs.chance("growing reads")
+        may_grow = cluster.seed not in seeds.WITHOUT_GROWING_READS
+        self._share_of_growth = self._growth.choice((0.0, 0.2, 0.5)) if may_grow else 0.0
+        """Share of the signals at lookups that check the memory of a growing process."""
         self._must_end = False
         """Whether the running read has used up the whole time of a leader."""
 
@@ -53,6 +58,9 @@ class LongReads:
         # The serial oracle and the proxy's clients expect a value from each read.
         part = self._chance.choice((0.0, 0.4, 1.0)) if cluster.has_scenes else 0.0
         is_script_on_loop = runner.context is not None and runner.running is None
+        if cluster.has_scenes and not self._must_end and self._growth.random() < self._share_of_growth:
+            grow(process, frame, [0, 1 << 20], free=self._growth.randint(-1, 0))
+            return
         is_delivered = signal(process, frame, part * timer.limit_s)
         if is_delivered and part == 1.0 and timer.is_replaceable and not is_script_on_loop:
             self._must_end = True

@@ -7,11 +7,10 @@ from typing import Any
 
 import pytest
 
-from ironkv.features.memory import machine_memory
 from ironkv.modules.search.state.evaluation import Evaluator
 from tests.modules.search.node.requests import COUNT, CREATE
 from tests.node.virtual import Client, Maker, VirtualNode
-from tests.server.long_reads import READ_LIMIT_S, is_ended, signal, slow_down
+from tests.server.long_reads import READ_LIMIT_S, grow, is_ended, signal, slow_down
 
 
 def node_with_role(make_cluster: Maker, role: str) -> VirtualNode:
@@ -60,8 +59,13 @@ def test_a_query_ends_once_it_has_taken_the_free_memory(
     client = node.client()
     slow_queries(monkeypatch, node, 0.2)
     assert ask(client, COUNT) == [[0]]
-    monkeypatch.setattr(machine_memory, "available_bytes", lambda *_: -machine_memory.RESERVE)
-    monkeypatch.setattr(node.busy_signal, "_has_grown", True)
+    matches = Evaluator.matches
+
+    def growing(*arguments: Any) -> Any:
+        grow(node, sys._getframe(), [0, 1 << 20], free=-1)
+        return matches(*arguments)
+
+    monkeypatch.setattr(Evaluator, "matches", growing)
     assert str(ask(client, COUNT)[0]).startswith("-OOM")
 
 
