@@ -199,11 +199,13 @@ def test_the_doctors_recover_command_runs_in_another_directory(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "with space").mkdir()
-    with Cluster(2, parent=tmp_path / "with space") as cluster:
-        survivor, lost = cluster.nodes
-        lost.kill()
-        shutil.rmtree(lost.data_dir)  # while a node is merely down, the doctor only says to start it
-        lost.start()
+    with Cluster(parent=tmp_path / "with space") as cluster:
+        survivor, *lost = cluster.nodes
+        for node in lost:
+            node.kill()
+            shutil.rmtree(node.data_dir)  # while a node is merely down, the doctor only says to start it
+        for node in lost:
+            node.start()
         found: list[str] = []
 
         def is_advised() -> bool:

@@ -335,6 +335,13 @@ def test_two_emptied_nodes_are_a_lost_majority() -> None:
     assert "versions" not in found
 
 
+def test_one_emptied_node_of_two_needs_no_recovery() -> None:
+    intact, emptied = (replace(node, members=node.members[:2]) for node in cluster()[:2])
+    waiting = {**INFO, "raft_leader": ""}
+    nodes = [replace(intact, info=waiting), replace(emptied, info={**waiting, "raft_fresh": "1"})]
+    assert not [each for each in wrong(nodes) if "ironkv recover" in each.text]
+
+
 def test_no_advice_to_empty_a_second_node() -> None:
     members = [{"id": name, "online": name != "node3"} for name in IDS]
     first, second, _ = (replace(node, members=members) for node in cluster())

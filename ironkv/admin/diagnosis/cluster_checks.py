@@ -99,7 +99,9 @@ def _reach(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[Fi
             yield trouble("nodes", f"{node.id} is down{when}. {start}", since).about(node.id)
     # All nodes of a new cluster are recovering until its first leader has reached them.
     lacks_data = bool(intact and emptied) and 2 * len(voters - emptied) <= len(voters)
-    if lacks_data and not is_outage and leader_of(up) is None:
+    # Each of two voters has every committed entry, so the intact one is about to be elected (`raft.voters`).
+    heals_itself = len(voters) == 2 and len(emptied) == 1
+    if lacks_data and not heals_itself and not is_outage and leader_of(up) is None:
         yield trouble(
             "majority",
             f"no leader can be elected, because too many nodes have started without their data: "
