@@ -91,6 +91,11 @@ class ReadTimer:
 
     def error(self, end: ReadInterrupted | None = None) -> ReadEnded:
         """Return the reply to a read that was refused, or aborted by `end`."""
+        if end is not None:
+            # A further signal may look at the reader's variables, which leaves a copy of `end` in its frame.
+            # With the traceback, that would be a reference cycle, which holds the whole partial reply.
+            end.__traceback__ = None
+            end.__context__ = None
         if isinstance(end, ReadOutOfMemory):
             return ReadEnded(
                 "OOM the node has too little free memory for this read: ask for fewer or smaller values"

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import gc
+import logging
 import sys
+import weakref
+from functools import partial
 from types import FrameType
 from typing import Any
 from unittest import mock
 
 import pytest
 
+from ironkv import errors
 from ironkv.admin.client.connection import encode
 from ironkv.interruption import interruptible
 from ironkv.server.connection import FULL
+from ironkv.server.read_timer import ReadTimer
 from ironkv.state.commands.table import TABLE
 from ironkv.state.keyspace.database import Database
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
@@ -141,6 +147,35 @@ def test_every_node_ends_a_read_that_takes_the_last_memory(
     at_each_lookup(monkeypatch, any_node, b"slow", lambda frame: grow(any_node, frame, [0, growth], free))
     (reply,) = ask(any_node.client(), read)
     assert str(reply).startswith("-OOM the node has too little free memory" if growth and free else "1")
+
+
+@pytest.mark.parametrize("has_ulimit", [False, True])
+def test_an_aborted_read_frees_its_partial_reply_despite_a_further_signal(
+    leader: VirtualNode, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest, has_ulimit: bool
+) -> None:
+    partial_replies = []
+
+    def huge(db: Database, args: list[bytes], now_ms: int) -> set[bytes]:
+        found = {b"member"}
+        partial_replies.append(weakref.ref(found))
+        if has_ulimit:
+            raise MemoryError
+        grow(leader, sys._getframe(), [0, 1 << 20], free=-1)
+        return found
+
+    def signalled(make_reply: Any, *arguments: Any) -> Any:
+        leader.busy_signal.check_memory(sys._getframe())
+        return make_reply(*arguments)
+
+    monkeypatch.setattr(TABLE[b"SMEMBERS"], "handler", interruptible(huge))
+    monkeypatch.setattr(ReadTimer, "error", staticmethod(partial(signalled, leader.server.reads.timer.error)))
+    monkeypatch.setattr(errors, "reply_for", partial(signalled, errors.reply_for))
+    monkeypatch.setattr(logging.getLogger("ironkv.state.commands"), "disabled", True)  # pytest keeps records
+    if gc.isenabled():
+        request.addfinalizer(gc.enable)
+        gc.disable()
+    assert str(ask(leader.client(), "SMEMBERS slow")[0]).startswith("-OOM")
+    assert [each() for each in partial_replies] == [None]
 
 
 @pytest.mark.parametrize("is_same_client", [False, True])
