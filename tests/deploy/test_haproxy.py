@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import socket
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,9 +22,10 @@ BALANCED = {"server": {"on_follower_write": "forward"}, "http": {"enabled": True
 
 @pytest.fixture(scope="module")
 def balanced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster, int]]:
-    """Yield a cluster, and the port at which haproxy serves it. Only addresses differ from the file."""
+    """Yield a cluster, and the port at which haproxy serves it. The file gets local addresses."""
     program = HAPROXY.require()
-    tmp_path, (port,) = tmp_path_factory.mktemp("balanced"), free_ports(1)
+    tmp_path = tmp_path_factory.mktemp("balanced")
+    port, stats_port = free_ports(2)
     with Cluster(parent=tmp_path, settings=BALANCED) as cluster:
         text = CONFIG.read_text().replace("bind :6379", f"bind 127.0.0.1:{port}")
         text = text.replace("check port 8379", "check")
@@ -32,12 +34,14 @@ def balanced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster
             text, found = re.subn(rf"10\.0\.0\.{number}:6379", address, text)
             assert found == 2
         path = tmp_path / "haproxy.cfg"
-        path.write_text(text)
+        path.write_text(f"global\n    stats socket ipv4@127.0.0.1:{stats_port}\n{text}")
         log = (tmp_path / "haproxy.log").open("wb")
         haproxy = subprocess.Popen([program, "-db", "-f", path], stdout=log, stderr=log)
         try:
             wait_for(lambda: node_behind(port) or haproxy.poll() is not None, "haproxy serves")
             assert haproxy.poll() is None, (tmp_path / "haproxy.log").read_text()
+            # Until a node has passed a check, one failed check instead of six closes its connections.
+            wait_for(lambda: count_ready_nodes(stats_port) == 3, "all nodes have passed a check")
             yield cluster, port
         finally:
             haproxy.kill()
@@ -45,6 +49,13 @@ def balanced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster
             log.close()
     warnings = [line for line in (tmp_path / "haproxy.log").read_text().splitlines() if "config" in line]
     assert not warnings
+
+
+def count_ready_nodes(stats_port: int) -> int:
+    """Return the number of nodes that have passed haproxy's last check of their readiness."""
+    with socket.create_connection(("127.0.0.1", stats_port), 30.0) as stats, stats.makefile() as lines:
+        stats.sendall(b"show stat\n")
+        return sum(line.startswith("nodes,") and "L7OK" in line for line in lines)
 
 
 def node_behind(port: int) -> str:
