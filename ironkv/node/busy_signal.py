@@ -6,10 +6,10 @@ elect another leader. But Python runs signal handlers even in the middle of othe
 
 - sends the peers a *busy heartbeat*, which says that this node is still alive;
 - aborts a read that has run for too long;
-- makes further requests wait until the event loop has run Raft's overdue timer;
-- aborts a write that exceeds its limits while the leader tests it before logging it (`server.dry_runs`).
+- makes further requests wait until the event loop has run Raft's overdue timer.
 
-Ten times as often, the handler aborts a read or such a write that is using up the free memory.
+Ten times as often, the handler aborts a read that is using up the free memory, or a write that exceeds its
+limits while the leader tests it before logging it (`server.dry_runs`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from ironkv.replication.writes.batch import RUNNING
 from ironkv.server.read_timer import ReadInterrupted, ReadOutOfMemory
 from ironkv.server.server import Server
 from ironkv.state.commands.admin.process_memory import process_memory
-from ironkv.state.commands.costs.write_meter import WriteMeter, meter_of
+from ironkv.state.commands.costs.write_meter import meter_of
 from ironkv.system import clock
 
 OTHER_WORK_S: Final = 2.0
@@ -66,18 +66,21 @@ class BusySignal:
         blocked_s = clock.boot_s() - self._group.cron.now_s
         if frame is not None and 1000 * blocked_s > 2 * self._group.settings.raft.heartbeat_ms:
             self.on_blocked(frame, blocked_s, used_s)
-        if (meter := meter_of(frame)) is not None:
-            self._on_write(meter)
+        if meter_of(frame) is not None and self._is_script_on_loop and self._runner.is_overdue:
+            raise TakesLong  # the script begins again in its thread
 
     def check_memory(self, frame: FrameType | None) -> None:
-        """Abort the request that runs in `frame`, as `handle` does, if it is using up the free memory."""
+        """Abort the request that runs in `frame`, as `handle` does, if it is using up the free memory.
+
+        The meter of a write in a dry run also checks that write's CPU time.
+        """
         reader = reader_of(frame)
         if (meter := meter_of(frame)) is not None:
             self._reading_client = None
             meter.check_running()
         elif frame is None or reader is None:
             self._reading_client = None
-        elif self._runner.context is not None and self._runner.running is None:
+        elif self._is_script_on_loop:
             if self._takes_last_memory(0):
                 interrupt(frame, TakesLong)  # in the script's thread, the read is aborted like any other
         elif self._takes_last_memory(reader.f_locals["client"].id):
@@ -95,14 +98,9 @@ class BusySignal:
             self._size_at_read = size
         return size >= self._size_at_read + GROWTH_BYTES and free_for_query() < 0
 
-    def _on_write(self, meter: WriteMeter) -> None:
-        """Abort a write that exceeds its limits while the leader is testing it, before the write is logged.
-
-        A script that has blocked the event loop for too long is also aborted, and then restarted in a thread.
-        """
-        meter.check_running()
-        if self._runner.context is not None and self._runner.running is None and self._runner.is_overdue:
-            raise TakesLong
+    @property
+    def _is_script_on_loop(self) -> bool:
+        return self._runner.context is not None and self._runner.running is None
 
     def on_blocked(self, frame: FrameType, blocked_s: float, used_s: float) -> None:
         """Send a busy heartbeat or abort the running request, because the event loop is blocked in `frame`.

@@ -3485,8 +3485,8 @@ PLANTS: Final = (
     Plant(
         "the signal ends no write on a draft",
         "node/busy_signal.py",
-        "        meter.check_running()\n        if ",
-        "        if ",
+        "            meter.check_running()\n",
+        "",
         ("tests/server/test_dry_runs.py",),
     ),
     Plant(

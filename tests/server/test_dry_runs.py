@@ -48,10 +48,8 @@ def faulty(node: VirtualNode, fault: str) -> Callable[[Database, Args, int], Rep
         for _ in range(0 if fault == "exception" else 100):
             node.cluster.clock.ns += 1_000_000
             node.process_bytes += 60 * MB * (fault == "bomb")
-            if fault == "bomb":
-                node.busy_signal.check_memory(sys._getframe())
-            else:
-                node.busy_signal.handle(sys._getframe(), 0.001)
+            node.busy_signal.handle(sys._getframe(), 0.001)
+            node.busy_signal.check_memory(sys._getframe())
         raise KeyError
 
     return handler

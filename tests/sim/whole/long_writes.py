@@ -76,6 +76,7 @@ class LongWrites:
                 meter.limits = replace(limits, write_ns=1)
                 try:
                     process.busy_signal.handle(frame, 0.0)
+                    process.busy_signal.check_memory(frame)
                 finally:
                     meter.limits = limits
             return method(*args, **named)
