@@ -89,7 +89,9 @@ class GroupSender(ClientPart):
                 return False
         else:
             return False
-        if backend is None or backend.stage is not READY or backend.shard.holds_writes or proxy.subscribing:
+        if backend is None or backend.stage is not READY or proxy.subscribing:
+            return False
+        if backend.shard.holds_writes or backend.shard.holds_messages:
             return False
         if not recorded:
             backend.send(encode(requests), size, unseen_from=unseen_from)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 EVERY_MS: Final = 4.0
 MECHANISMS: Final = (
     "no leader", "held writes", "fail-fast", "handover", "long script", "expiry", "full node", "compression",
-    "subscribers", "held level", "new member", "transfer", "lone founder",
+    "subscribers", "held level", "new member", "transfer", "lone founder", "held messages",
 )  # fmt: skip
 
 Pair = tuple[str, str]
@@ -77,6 +77,8 @@ def _of_proxy(proxy: ProxyCore) -> Iterator[str]:
     shard = proxy.shards.first
     if shard.watch.watchers:
         yield "subscribers"
+    if shard.holds_messages:
+        yield "held messages"
     if shard.holds_writes and proxy.waiting_clients():
         yield "no leader" if shard.is_leaderless else "held writes"
     if shard.is_in_outage and any(

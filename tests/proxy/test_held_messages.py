@@ -1,0 +1,101 @@
+"""After the loss of a majority, messages wait until the disconnected subscribers can be back."""
+
+from __future__ import annotations
+
+import pytest
+
+from ironkv.proxy.cluster.shard import RESUBSCRIBE_S
+from tests.node.virtual import Maker
+from tests.proxy.test_outages import LONG_MS, Outage
+from tests.proxy.virtual import VirtualProxy
+
+pytestmark = pytest.mark.extended
+
+HELD_MS = 1000 * RESUBSCRIBE_S
+RESULT = ("MULTI", "SET task done", "PUBLISH task done", "EXEC")
+"""How a worker of Celery stores a result."""
+
+
+@pytest.fixture
+def outage(make_cluster: Maker) -> Outage:
+    return Outage(make_cluster, "proxy")
+
+
+@pytest.mark.parametrize("outage_ms", [500, LONG_MS])
+@pytest.mark.parametrize(("before", "during"), [(0, 4), (3, 4), (0, 0)], ids=["waiting", "queued", "later"])
+def test_a_subscriber_of_another_proxy_is_back_before_its_message(
+    outage: Outage, outage_ms: float, before: int, during: int
+) -> None:
+    other_proxy = VirtualProxy(outage.cluster)
+    outage.codes(*RESULT[:before], ms=100)
+    outage.begin()
+    outage.codes(*RESULT[before:during], ms=outage_ms)
+    outage.end()
+    outage.codes(*RESULT[during:], ms=100)
+    subscriber = other_proxy.client()
+    subscriber.send("SUBSCRIBE task")
+    outage.cluster.advance(HELD_MS)
+    assert subscriber.take() == [[b"subscribe", b"task", 1], [b"message", b"task", b"done"]]
+
+
+def test_only_messages_wait(outage: Outage) -> None:
+    outage.begin()
+    assert outage.codes("INCR n") == []
+    assert outage.end() == [1]
+    assert outage.codes("MULTI", "INCR n", "EXEC", ms=10) == [b"OK", b"QUEUED", [2]]
+    assert outage.codes("SPUBLISH news 1", ms=100) == []
+    assert outage.codes(ms=HELD_MS) == [0]
+
+
+def test_messages_do_not_wait_after_a_failover_or_after_hanging_disks(outage: Outage) -> None:
+    outage.kill("node1")
+    assert outage.codes("PUBLISH news 1", ms=1_500) == [0]
+    outage.hang_disks(LONG_MS)
+    outage.client.send("PUBLISH news 2")
+    assert outage.release_disks() == [0]
+
+
+def test_the_time_stands_still_while_the_new_leader_cannot_commit(outage: Outage) -> None:
+    outage.begin()
+    outage.codes("PUBLISH news 1")
+    outage.cluster.boot("node1", "node3")
+    outage.elect_without_commit()
+    outage.cluster.advance(LONG_MS)
+    outage.cluster.automatic_disk = True
+    assert outage.codes(ms=HELD_MS / 4) == []
+    assert outage.codes(ms=HELD_MS) == [0]
+
+
+@pytest.mark.parametrize("sync_ms", [1_500, 3_000])
+def test_steadily_slow_disks_do_not_hold_messages_forever(outage: Outage, sync_ms: int) -> None:
+    """The proxy holds writes before each of these commits, so it never serves them for 2 s in a row."""
+    cluster = outage.cluster
+    outage.begin()
+    outage.codes("PUBLISH news 1")
+    cluster.boot("node1", "node3")
+    outage.elect_without_commit()
+    busy = cluster.leader().client()
+    for _ in range(8):
+        for _ in range(4):
+            busy.send("INCR other")
+            cluster.advance(sync_ms / 4)
+        for node in cluster.nodes.values():
+            node.finish()
+    assert outage.codes(ms=0) == [0]
+
+
+def test_a_client_that_times_out_just_after_the_outage_leaves_no_copy(outage: Outage) -> None:
+    outage.begin()
+    outage.codes(*RESULT)
+    assert outage.end() == []
+    outage.half_close()
+    assert (outage.codes(ms=HELD_MS), outage.is_closed, outage.read("GET task")) == ([], True, None)
+
+
+def test_a_client_that_publishes_after_the_outage_may_half_close(outage: Outage) -> None:
+    outage.begin()
+    outage.codes()
+    outage.end()
+    outage.client.send("PUBLISH news 1")
+    outage.half_close()
+    assert outage.codes(ms=HELD_MS) == [0]
