@@ -2815,6 +2815,20 @@ PLANTS: Final = (
         ("tests/proxy/test_held_messages.py",),
     ),
     Plant(
+        "outage: the retries of a held message pile up",
+        "proxy/client/dispatcher.py",
+        "self._note_outage()  # for a message, the outage is not over yet",
+        "pass",
+        ("tests/proxy/test_held_messages.py",),
+    ),
+    Plant(
+        "outage: no message waits after the loss of two nodes of five",
+        "proxy/cluster/leader_tracker.py",
+        ">= min(2, len(members))",
+        "> len(members) // 2",
+        ("tests/proxy/test_held_messages.py",),
+    ),
+    Plant(
         "outage: a client that times out just afterwards leaves a copy",
         "proxy/client/dispatcher.py",
         "self._has_waited_long() and self._socket.has_hung_up",

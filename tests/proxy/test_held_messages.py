@@ -1,4 +1,4 @@
-"""After the loss of a majority, messages wait until the disconnected subscribers can be back."""
+"""After the loss of two nodes, messages wait until the disconnected subscribers can be back."""
 
 from __future__ import annotations
 
@@ -36,6 +36,30 @@ def test_a_subscriber_of_another_proxy_is_back_before_its_message(
     subscriber.send("SUBSCRIBE task")
     outage.cluster.advance(HELD_MS)
     assert subscriber.take() == [[b"subscribe", b"task", 1], [b"message", b"task", b"done"]]
+
+
+@pytest.mark.parametrize(
+    ("size", "lost", "is_held"), [(1, 1, True), (3, 1, False), (3, 2, True), (5, 1, False), (5, 2, True)]
+)
+def test_messages_wait_if_a_subscriber_can_have_lost_all_its_nodes(
+    make_cluster: Maker, size: int, lost: int, is_held: bool
+) -> None:
+    cluster = make_cluster(size=size).boot()
+    cluster.elect("node1")
+    proxy = VirtualProxy(cluster)
+    publisher = proxy.client()
+    cluster.advance(1_000)
+    victims = cluster.names[:lost]
+    for name in victims:
+        proxy.kill(name)
+    publisher.send("PUBLISH news 1")
+    cluster.advance(100)
+    cluster.boot(*victims)
+    cluster.elect()
+    cluster.advance(HELD_MS / 2)
+    assert publisher.take() == ([] if is_held else [0])
+    cluster.advance(HELD_MS)
+    assert publisher.take() == ([0] if is_held else [])
 
 
 def test_only_messages_wait(outage: Outage) -> None:
@@ -92,10 +116,22 @@ def test_a_client_that_times_out_just_after_the_outage_leaves_no_copy(outage: Ou
     assert (outage.codes(ms=HELD_MS), outage.is_closed, outage.read("GET task")) == ([], True, None)
 
 
-def test_a_client_that_publishes_after_the_outage_may_half_close(outage: Outage) -> None:
+def test_retries_just_after_the_outage_leave_no_copies(outage: Outage) -> None:
     outage.begin()
     outage.codes()
     outage.end()
-    outage.client.send("PUBLISH news 1")
-    outage.half_close()
+    for _ in range(2):
+        outage.client = outage.connect()
+        outage.codes("MULTI", "INCR n", "PUBLISH news 1", "EXEC", ms=300)
+        outage.half_close()
+    assert (outage.codes(ms=HELD_MS), outage.is_closed, outage.read("GET n")) == ([], True, None)
+
+
+def test_a_client_that_publishes_after_the_hold_may_half_close(outage: Outage) -> None:
+    outage.begin()
+    outage.codes("PUBLISH news 1")
+    outage.end()
     assert outage.codes(ms=HELD_MS) == [0]
+    outage.client.send("PUBLISH news 2")
+    outage.half_close()
+    assert outage.codes(ms=100) == [0]
