@@ -79,6 +79,8 @@ def imitate_macos() -> None:
     for name in ("uvloop", "urllib.request", "ctypes.util"):
         importlib.import_module(name)
     sysconfig.get_config_vars()
+    # Linux refuses the option SO_NWRITE, and the sockets of uvloop cannot be patched to imitate it.
+    importlib.import_module("ironkv.system.hangup")
 
     def audit(event: str, arguments: tuple[object, ...]) -> None:
         if event == "ctypes.dlsym" and arguments[1] in ("malloc_trim", "mallinfo2", "mallopt", "prctl"):

@@ -26,6 +26,8 @@ FAILOVER = """
 ```console
 $ python -c 'from ironkv.system.process_info import IS_LINUX; print(IS_LINUX)'
 False
+$ python -c 'import socket, ironkv.system.hangup as h; print(h.unacknowledged(socket.socket()))'
+0
 $ ironkv cluster start
 $ redis-cli -p 6385 EVAL "for i = 1, 3e7 do end return redis.call('INCR', KEYS[1])" 1 runs
 (integer) 1
