@@ -2796,7 +2796,7 @@ PLANTS: Final = (
     Plant(
         "outage: a waiting message overtakes its returning subscriber",
         "proxy/client/dispatcher.py",
-        "backend.shard.holds_messages and self._publishes(plan)",
+        "backend.shard.holds_messages and self._waits_for_returning_subscribers(plan)",
         "False",
         ("tests/proxy/test_held_messages.py",),
     ),
@@ -2817,8 +2817,8 @@ PLANTS: Final = (
     Plant(
         "outage: the retries of a held message pile up",
         "proxy/client/dispatcher.py",
-        "self._note_outage()  # for a message, the outage is not over yet",
-        "pass",
+        "if self._socket.has_hung_up:  # as in an outage",
+        "if False:  # as in an outage",
         ("tests/proxy/test_held_messages.py",),
     ),
     Plant(
@@ -2829,9 +2829,9 @@ PLANTS: Final = (
         ("tests/proxy/test_held_messages.py",),
     ),
     Plant(
-        "outage: a client that times out just afterwards leaves a copy",
+        "outage: a message is held behind writes of its pipeline that have run",
         "proxy/client/dispatcher.py",
-        "self._has_waited_long() and self._socket.has_hung_up",
+        "transaction is None and self._queue.is_amid_pipeline",
         "False",
         ("tests/proxy/test_held_messages.py",),
     ),

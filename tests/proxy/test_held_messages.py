@@ -1,10 +1,11 @@
-"""After the loss of two nodes, messages wait until the disconnected subscribers can be back."""
+"""After the loss of two nodes, transactions that publish wait until the subscribers can be back."""
 
 from __future__ import annotations
 
 import pytest
 
 from ironkv.proxy.cluster.shard import RESUBSCRIBE_S
+from ironkv.proxy.requests import REQUESTS_MAX
 from tests.node.virtual import Maker
 from tests.proxy.test_outages import LONG_MS, Outage
 from tests.proxy.virtual import VirtualProxy
@@ -14,6 +15,8 @@ pytestmark = pytest.mark.extended
 HELD_MS = 1000 * RESUBSCRIBE_S
 RESULT = ("MULTI", "SET task done", "PUBLISH task done", "EXEC")
 """How a worker of Celery stores a result."""
+STORED = [b"OK", b"QUEUED", b"QUEUED", [b"OK", 0]]
+COUNTED = ("MULTI", "INCR n", "PUBLISH news 1", "EXEC")
 
 
 @pytest.fixture
@@ -52,42 +55,50 @@ def test_messages_wait_if_a_subscriber_can_have_lost_all_its_nodes(
     victims = cluster.names[:lost]
     for name in victims:
         proxy.kill(name)
-    publisher.send("PUBLISH news 1")
+    publisher.send(*RESULT)
     cluster.advance(100)
     cluster.boot(*victims)
     cluster.elect()
     cluster.advance(HELD_MS / 2)
-    assert publisher.take() == ([] if is_held else [0])
+    assert publisher.take() == ([] if is_held else STORED)
     cluster.advance(HELD_MS)
-    assert publisher.take() == ([0] if is_held else [])
+    assert publisher.take() == (STORED if is_held else [])
 
 
-def test_only_messages_wait(outage: Outage) -> None:
+def test_only_transactions_that_publish_wait(outage: Outage) -> None:
     outage.begin()
-    assert outage.codes("INCR n") == []
-    assert outage.end() == [1]
+    assert outage.codes("INCR n", "PUBLISH news 1") == []
+    assert outage.end() == [1, 0]
     assert outage.codes("MULTI", "INCR n", "EXEC", ms=10) == [b"OK", b"QUEUED", [2]]
-    assert outage.codes("SPUBLISH news 1", ms=100) == []
-    assert outage.codes(ms=HELD_MS) == [0]
+    assert outage.codes("MULTI", "SPUBLISH news 1", "EXEC", ms=100) == []
+    assert outage.codes(ms=HELD_MS) == [b"OK", b"QUEUED", [0]]
+
+
+def test_a_pipeline_whose_first_writes_have_run_is_not_held(outage: Outage) -> None:
+    """If its client timed out, the retry would repeat those writes."""
+    outage.begin()
+    outage.codes()
+    outage.end()
+    assert outage.codes(*["INCR n"] * REQUESTS_MAX, *RESULT, ms=100)[REQUESTS_MAX:] == STORED
 
 
 def test_messages_do_not_wait_after_a_failover_or_after_hanging_disks(outage: Outage) -> None:
     outage.kill("node1")
-    assert outage.codes("PUBLISH news 1", ms=1_500) == [0]
+    assert outage.codes(*RESULT, ms=1_500) == STORED
     outage.hang_disks(LONG_MS)
-    outage.client.send("PUBLISH news 2")
-    assert outage.release_disks() == [0]
+    outage.client.send(*RESULT)
+    assert outage.release_disks() == STORED
 
 
 def test_the_time_stands_still_while_the_new_leader_cannot_commit(outage: Outage) -> None:
     outage.begin()
-    outage.codes("PUBLISH news 1")
+    outage.codes(*RESULT)
     outage.cluster.boot("node1", "node3")
     outage.elect_without_commit()
     outage.cluster.advance(LONG_MS)
     outage.cluster.automatic_disk = True
     assert outage.codes(ms=HELD_MS / 4) == []
-    assert outage.codes(ms=HELD_MS) == [0]
+    assert outage.codes(ms=HELD_MS) == STORED
 
 
 @pytest.mark.parametrize("sync_ms", [1_500, 3_000])
@@ -95,7 +106,7 @@ def test_steadily_slow_disks_do_not_hold_messages_forever(outage: Outage, sync_m
     """The proxy holds writes before each of these commits, so it never serves them for 2 s in a row."""
     cluster = outage.cluster
     outage.begin()
-    outage.codes("PUBLISH news 1")
+    outage.codes(*RESULT)
     cluster.boot("node1", "node3")
     outage.elect_without_commit()
     busy = cluster.leader().client()
@@ -105,7 +116,7 @@ def test_steadily_slow_disks_do_not_hold_messages_forever(outage: Outage, sync_m
             cluster.advance(sync_ms / 4)
         for node in cluster.nodes.values():
             node.finish()
-    assert outage.codes(ms=0) == [0]
+    assert outage.codes(ms=0) == STORED
 
 
 def test_a_client_that_times_out_just_after_the_outage_leaves_no_copy(outage: Outage) -> None:
@@ -116,22 +127,25 @@ def test_a_client_that_times_out_just_after_the_outage_leaves_no_copy(outage: Ou
     assert (outage.codes(ms=HELD_MS), outage.is_closed, outage.read("GET task")) == ([], True, None)
 
 
-def test_retries_just_after_the_outage_leave_no_copies(outage: Outage) -> None:
+@pytest.mark.parametrize("timeout_ms", [50, 250])
+def test_retries_just_after_the_outage_leave_no_copies(outage: Outage, timeout_ms: float) -> None:
     outage.begin()
     outage.codes()
     outage.end()
-    for _ in range(2):
+    answered = 0
+    while not answered:
         outage.client = outage.connect()
-        outage.codes("MULTI", "INCR n", "PUBLISH news 1", "EXEC", ms=300)
+        answered = len(outage.codes(*COUNTED, ms=timeout_ms))
         outage.half_close()
-    assert (outage.codes(ms=HELD_MS), outage.is_closed, outage.read("GET n")) == ([], True, None)
+    outage.cluster.advance(HELD_MS)
+    assert outage.read("GET n") == b"1"
 
 
 def test_a_client_that_publishes_after_the_hold_may_half_close(outage: Outage) -> None:
     outage.begin()
-    outage.codes("PUBLISH news 1")
+    outage.codes(*RESULT)
     outage.end()
-    assert outage.codes(ms=HELD_MS) == [0]
-    outage.client.send("PUBLISH news 2")
+    assert outage.codes(ms=HELD_MS) == STORED
+    outage.client.send(*RESULT)
     outage.half_close()
-    assert outage.codes(ms=100) == [0]
+    assert outage.codes(ms=100) == STORED

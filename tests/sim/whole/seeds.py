@@ -80,4 +80,4 @@ WITHOUT_PAIRS: Final = frozenset(FAILED[: FAILED.index(100109) + 1])
 WITHOUT_GROWING_READS: Final = frozenset(FAILED[: FAILED.index(30185) + 1])
 """Seeds that failed before the signals of `long_reads` could abort a read for lack of memory."""
 WITHOUT_HELD_MESSAGES: Final = frozenset(FAILED[: FAILED.index(30185) + 1])
-"""Seeds that failed before PUBLISH waited for disconnected subscribers, which would change their runs."""
+"""Seeds that failed before messages waited for disconnected subscribers, which would change their runs."""
