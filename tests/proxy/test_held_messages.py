@@ -7,6 +7,7 @@ import pytest
 from ironkv.proxy.cluster.shard import RESUBSCRIBE_S
 from ironkv.proxy.requests import REQUESTS_MAX
 from tests.node.virtual import Maker
+from tests.proxy.test_fail_fast import Site
 from tests.proxy.test_outages import LONG_MS, Outage
 from tests.proxy.virtual import VirtualProxy
 
@@ -149,3 +150,13 @@ def test_a_client_that_publishes_after_the_hold_may_half_close(outage: Outage) -
     outage.client.send(*RESULT)
     outage.half_close()
     assert outage.codes(ms=100) == STORED
+
+
+def test_the_fail_fast_port_refuses_a_message_only_during_the_outage(make_cluster: Maker) -> None:
+    site = Site(make_cluster, "no majority")
+    site.fail()
+    assert site.codes(*RESULT, ms=100) == [b"OK", b"QUEUED", b"QUEUED", "-EXECABORT"]
+    site.recover()
+    assert site.read("GET task") is None
+    assert site.codes(*RESULT, ms=100) == []
+    assert site.codes(ms=HELD_MS) == STORED
