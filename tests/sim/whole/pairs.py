@@ -77,14 +77,18 @@ def _of_proxy(proxy: ProxyCore) -> Iterator[str]:
     shard = proxy.shards.first
     if shard.watch.watchers:
         yield "subscribers"
-    if shard.holds_messages:
+    clients = [each for each in proxy.clients if type(each) is ProxyClient]
+    if shard.holds_messages and any(map(_has_unsent_transaction_that_publishes, clients)):
         yield "held messages"
     if shard.holds_writes and proxy.waiting_clients():
         yield "no leader" if shard.is_leaderless else "held writes"
-    if shard.is_in_outage and any(
-        type(each) is ProxyClient and each.socket.fails_fast for each in proxy.clients
-    ):
+    if shard.is_in_outage and any(each.socket.fails_fast for each in clients):
         yield "fail-fast"
+
+
+def _has_unsent_transaction_that_publishes(client: ProxyClient) -> bool:
+    names = {args[0] for args in client._requests}
+    return {b"PUBLISH", b"EXEC"} <= names and not client._backends.current.is_busy
 
 
 def report(runs: Counter[Pair]) -> None:

@@ -131,14 +131,14 @@ class SequentialClient(asyncio.Protocol):
             self.is_waiting, request = True, self.next_request()
             proxies.cluster.tell(f"the {type(self).__name__} → the proxy {request}")
             self._sent_in = proxies.note_term()
-            self._end.write(encode(request) * self.draw_copies())
+            self._end.write(b"".join(map(encode, self.draw_pipeline(request))))
 
     def next_request(self) -> list[bytes]:
         raise NotImplementedError
 
-    def draw_copies(self) -> int:
-        """Return how many times the next request is sent in one pipeline."""
-        return 1
+    def draw_pipeline(self, request: list[bytes]) -> list[list[bytes]]:
+        """Return the requests that are sent at once in place of this one."""
+        return [request]
 
     def take(self, reply: Any) -> None:
         raise NotImplementedError
@@ -180,9 +180,9 @@ class Listener(SequentialClient):
         self._unanswered = 0
         """Number of copies of that request that have no reply yet."""
 
-    def draw_copies(self) -> int:
+    def draw_pipeline(self, request: list[bytes]) -> list[list[bytes]]:
         self._unanswered = self._pipelines.choice((1, 1, 3))  # the proxy combines the copies
-        return self._unanswered
+        return [request] * self._unanswered
 
     def _count_reply(self) -> None:
         must(self._unanswered > 0, "the listener gets more replies than it has sent requests")
@@ -267,7 +267,10 @@ class NodeListener(asyncio.Protocol):
 
 
 class Publisher(SequentialClient):
-    """A publisher behind the proxy. After any doubt about a message, it begins a new series."""
+    """A publisher behind the proxy. After any doubt about a message, it begins a new series.
+
+    It publishes some messages in transactions, which the proxy holds after the loss of two nodes.
+    """
 
     def __init__(self, proxies: Proxies, listener: Listener) -> None:
         super().__init__(proxies, 60)
@@ -278,6 +281,12 @@ class Publisher(SequentialClient):
         self._direct: Counter[bytes] = Counter()
         self.at_nodes = self.chance.random() < 0.5
         """Whether nodes also publish. The network loses many of their frames, which closes the listener."""
+        self._transactions = proxies.cluster.knobs.chance("transactions of the publisher")
+        self._transaction_share = 0.0
+        if proxies.cluster.seed not in seeds.WITHOUT_HELD_MESSAGES:
+            self._transaction_share = self._transactions.choice((0.0, 0.5, 1.0))
+        self._unanswered = 0
+        """Number of requests of its last pipeline that have no reply yet."""
 
     def next_request(self) -> list[bytes]:
         session = self.proxies.proxy.shards.first.session.id
@@ -286,6 +295,12 @@ class Publisher(SequentialClient):
         self._number = self._number + 1
         self._receivers = [*self._listener.subscriptions.values()] if session else []
         return [b"PUBLISH", CHANNEL, b"%d %d" % (self._series, self._number)]
+
+    def draw_pipeline(self, request: list[bytes]) -> list[list[bytes]]:
+        is_transaction = self._transactions.random() < self._transaction_share
+        pipeline = [[b"MULTI"], request, [b"EXEC"]] if is_transaction else [request]
+        self._unanswered = len(pipeline)
+        return pipeline
 
     def go_on(self) -> None:
         super().go_on()
@@ -302,7 +317,13 @@ class Publisher(SequentialClient):
             )
 
     def take(self, reply: Any) -> None:
+        must(self._unanswered > 0, "the publisher gets more replies than it has sent requests")
+        self._unanswered -= 1
+        if self._unanswered:
+            return
         self.is_waiting = False
+        if isinstance(reply, list):  # of EXEC
+            [reply] = reply
         if isinstance(reply, Error) or self.proxies.proxy.shards.first.session.id != self._session:
             self._session = b""
         else:
@@ -313,3 +334,6 @@ class Publisher(SequentialClient):
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
         self._session = b""
+
+    def check(self) -> None:
+        must(not self.is_waiting, "the publisher gets no reply after the storm")
