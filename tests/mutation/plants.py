@@ -2831,8 +2831,22 @@ PLANTS: Final = (
     Plant(
         "outage: a message is held behind writes of its pipeline that have run",
         "proxy/client/dispatcher.py",
-        "transaction is None and self._queue.is_amid_pipeline",
-        "False",
+        "self._queue.is_amid_pipeline if transaction is None",
+        "False if transaction is None",
+        ("tests/proxy/test_held_messages.py",),
+    ),
+    Plant(
+        "outage: the EXEC of a message is held behind writes of its pipeline that have run",
+        "proxy/client/dispatcher.py",
+        "else transaction.is_amid_pipeline",
+        "else False",
+        ("tests/proxy/test_held_messages.py",),
+    ),
+    Plant(
+        "outage: a held message lingers after its wait, and outlives a hang-up",
+        "proxy/core.py",
+        "if not self._holding_messages <= holding:",
+        "if False:",
         ("tests/proxy/test_held_messages.py",),
     ),
     Plant(

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
+from ironkv.admin.client.connection import encode
+from ironkv.proxy.client.routing.router import route
 from ironkv.proxy.cluster.shard import RESUBSCRIBE_S
+from ironkv.proxy.core import SLOW_TICK_S
 from ironkv.proxy.requests import REQUESTS_MAX
 from tests.node.virtual import Maker
 from tests.proxy.test_fail_fast import Site
 from tests.proxy.test_outages import LONG_MS, Outage
-from tests.proxy.virtual import VirtualProxy
+from tests.proxy.virtual import Application, VirtualProxy
 
 pytestmark = pytest.mark.extended
 
@@ -81,6 +86,33 @@ def test_a_pipeline_whose_first_writes_have_run_is_not_held(outage: Outage) -> N
     outage.codes()
     outage.end()
     assert outage.codes(*["INCR n"] * REQUESTS_MAX, *RESULT, ms=100)[REQUESTS_MAX:] == STORED
+
+
+@pytest.mark.parametrize("cut", range(1, len(RESULT)))
+@pytest.mark.parametrize("writes", [0, 1])
+def test_a_transaction_in_two_packets_is_held_only_if_it_begins_its_pipeline(
+    outage: Outage, writes: int, cut: int
+) -> None:
+    outage.begin()
+    outage.codes()
+    outage.end()
+    assert isinstance(outage.client, Application)
+    first_packet = ["INCR n"] * writes + [*RESULT[:cut]]
+    outage.client.end.write(b"".join(encode(request.split()) for request in first_packet))
+    assert outage.codes(*RESULT[cut:], ms=100) == ([1, *STORED] if writes else STORED[:cut])
+
+
+def test_held_transactions_are_routed_only_a_few_times_a_second(
+    outage: Outage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise a thousand of them would take the CPU time that the returning subscribers need."""
+    outage.begin()
+    outage.codes(*RESULT)
+    outage.end()
+    routing = Mock(wraps=route)
+    monkeypatch.setattr("ironkv.proxy.client.dispatcher.route", routing)
+    assert outage.codes(ms=HELD_MS) == STORED
+    assert 1 <= routing.call_count <= RESUBSCRIBE_S / SLOW_TICK_S + 2
 
 
 def test_messages_do_not_wait_after_a_failover_or_after_hanging_disks(outage: Outage) -> None:
