@@ -102,6 +102,19 @@ def test_a_transaction_in_two_packets_is_held_only_if_it_begins_its_pipeline(
     assert outage.codes(*RESULT[cut:], ms=100) == ([1, *STORED] if writes else STORED[:cut])
 
 
+@pytest.mark.parametrize("cut", [1, 5, 12])
+def test_a_pipeline_is_not_held_if_its_rest_arrives_after_the_first_reply(outage: Outage, cut: int) -> None:
+    outage.begin()
+    outage.codes()
+    outage.end()
+    assert isinstance(outage.client, Application)
+    transaction = b"".join(encode(request.split()) for request in RESULT)
+    outage.client.raw(encode(["INCR", "n"]) + transaction[:cut])
+    assert outage.codes(ms=50) == [1]
+    outage.client.raw(transaction[cut:])
+    assert outage.codes(ms=100) == STORED
+
+
 def test_held_transactions_are_routed_only_a_few_times_a_second(
     outage: Outage, monkeypatch: pytest.MonkeyPatch
 ) -> None:

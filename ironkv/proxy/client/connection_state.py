@@ -43,7 +43,7 @@ class OpenTransaction:
         self.is_relied_on = False
         """Whether the requests behind EXEC depend on that change."""
         self.is_amid_pipeline = False
-        """Whether its MULTI has arrived before the reply to the previous request."""
+        """Whether its MULTI has begun to arrive before the reply to the previous request."""
         self.flaw = b""
         """Error of the first refused request, for which EXEC must fail, also at the next leader; or empty."""
 
