@@ -55,6 +55,7 @@ HISTORIES: Final = ("tests/modules/shards/node/test_histories.py", SHARDS)
 RESTORES: Final = ("tests/modules/archive/test_histories.py",)
 LINEAGES: Final = ("tests/modules/archive/test_restored_clusters.py",)
 COPIES: Final = ("tests/modules/archive/test_copies.py",)
+MIXTURES: Final = ("tests/modules/archive/test_mixtures.py",)
 UPLOADS: Final = ("tests/modules/archive/test_absent_nodes.py",)
 WIRE: Final = ("tests/replication/peers/test_wire.py",)
 COSTS: Final = ("tests/state/commands/test_write_memory.py", "tests/server/test_admission.py")
@@ -1308,6 +1309,20 @@ PLANTS: Final = (
         "            _refuse_if_ahead(path)\n",
         "",
         ("tests/replication/test_rollbacks.py",),
+    ),
+    Plant(
+        "archive: overlapping segments are compared in memory as a whole",
+        "modules/archive/store/mixtures.py",
+        "yield from self._archive.readable_entries(segment, frames_of(segment), indexes)",
+        "yield from list(self._archive.readable_entries(segment, frames_of(segment), indexes))",
+        MIXTURES,
+    ),
+    Plant(
+        "archive: the last entry that two segments share is not compared",
+        "modules/archive/store/objects.py",
+        "[: last - after]",
+        "[: last - after - 1]",
+        MIXTURES,
     ),
     Plant(
         "archive: a jump of the clock expires a directory",
