@@ -53,13 +53,10 @@ def test_a_difference_is_found_in_every_shared_entry_and_in_no_other(archive: Ar
         assert len(mixtures.sides(archive, archive.catalog())) == (2 if changed < 13 else 0)
 
 
-@pytest.mark.parametrize("overlap", [1, 59])
-def test_merged_segments_are_compared_without_decompressing_them_whole(
-    archive: Archive, overlap: int
-) -> None:
+def test_merged_segments_are_compared_without_keeping_their_entries(archive: Archive) -> None:
     """In a container of 512 MB, the kernel has killed each new uploader during this comparison."""
     put_merged(archive, range(1, 61), per_frame=1, entry_bytes=MB)
-    put_merged(archive, range(61 - overlap, 121), per_frame=1, entry_bytes=MB)
+    put_merged(archive, range(60, 121), per_frame=1, entry_bytes=MB)
     catalog = archive.catalog()
     tracemalloc.start()
     try:

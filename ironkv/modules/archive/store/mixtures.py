@@ -17,7 +17,6 @@ with a gap.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from contextlib import suppress
 from functools import lru_cache
 from itertools import pairwise
 from typing import TypeAlias
@@ -25,8 +24,7 @@ from typing import TypeAlias
 from ironkv.errors import FatalError
 from ironkv.modules.archive.store.bucket import Missing
 from ironkv.modules.archive.store.catalog import Catalog, Point, Segment, Snapshot
-from ironkv.modules.archive.store.objects import Archive, Frame
-from ironkv.raft.messages import Entry
+from ironkv.modules.archive.store.objects import Archive
 
 Link: TypeAlias = Segment | Snapshot
 """A segment, or a snapshot that no segment leads to. These objects form the chain of one log."""
@@ -75,21 +73,6 @@ def _sides_of(snapshot: Snapshot, found: list[set[Link]]) -> list[int]:
     return [*holders] if len({*holders.values()}) == 1 else []
 
 
-def _differ(entries: Iterator[Entry], others: Iterator[Entry]) -> bool:
-    """Return whether two series have different entries at one index. Both ascend, and may have gaps.
-
-    `others` is read only as far as `entries` goes, so it is not downloaded if `entries` is encrypted.
-    """
-    other: Entry | None = None
-    for entry in entries:
-        while other is None or other.index < entry.index:
-            if (other := next(others, None)) is None:
-                return False
-        if other.index == entry.index and other != entry:
-            return True
-    return False
-
-
 class _Folder:
     """The links of one folder, and how they relate to each other."""
 
@@ -117,28 +100,23 @@ class _Folder:
         return False
 
     def _has_different_entries(self, links: Collection[Link]) -> bool:
-        frames_of = lru_cache(maxsize=2)(self._frames)
-
-        def entries_of(segment: Segment, indexes: range) -> Iterator[Entry]:
-            with suppress(FatalError):  # damage is not a conflict
-                yield from self._archive.readable_entries(segment, frames_of(segment), indexes)
-
+        hashes_of = lru_cache(maxsize=2)(self._hashes)
         furthest: Segment | None = None
         for segment in sorted(each for each in links if isinstance(each, Segment)):
             if furthest is not None and segment.first <= furthest.end.entry:
-                shared = range(segment.first, min(segment.end.entry, furthest.end.entry) + 1)
-                if _differ(entries_of(furthest, shared), entries_of(segment, shared)):
+                known = hashes_of(furthest)
+                if known and any(known.get(at, each) != each for at, each in hashes_of(segment).items()):
                     return True
             if furthest is None or segment.end.entry > furthest.end.entry:
                 furthest = segment
         return False
 
-    def _frames(self, segment: Segment) -> list[Frame]:
-        """Return the frames of a segment; none if it is damaged, or has been merged by now."""
+    def _hashes(self, segment: Segment) -> dict[int, int]:
+        """Return a hash of each entry by index; none if the segment is encrypted, damaged or gone."""
         try:
-            return self._archive.segment_frames(segment)
+            return {entry.index: hash(entry) for entry in self._archive.readable_entries(segment)}
         except (FatalError, Missing):
-            return []
+            return {}
 
     def chains(self) -> Iterator[set[Link]]:
         """Yield each link that no segment continues, together with all links that lead to it."""
@@ -160,8 +138,10 @@ class _Folder:
         """Return the link that a segment continues, among those that end just before the segment."""
         if len(candidates) == 1:
             return candidates[0]
-        frames = self._frames(segment)
-        after_ms = frames[0].after_ms if frames else 0
+        try:
+            after_ms = self._archive.segment_frames(segment)[0].after_ms
+        except (FatalError, Missing):
+            after_ms = 0
         return max(
             candidates, key=lambda each: (_end(each).time_ms == after_ms, _end(each).precedes(segment.end))
         )

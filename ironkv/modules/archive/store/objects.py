@@ -467,18 +467,15 @@ class Archive:
                 catalog = self.catalog()
                 relisted_at = after
 
-    def readable_entries(self, segment: Segment, frames: Sequence[Frame], indexes: range) -> Iterator[Entry]:
-        """Yield the entries with `indexes` from a segment's frames, except those that cannot be decrypted.
+    def readable_entries(self, segment: Segment) -> Iterator[Entry]:
+        """Yield a segment's entries, except those that cannot be decrypted with the given keys.
 
-        `indexes` must lie within the segment. Only one frame is decompressed at a time, because a merged
-        segment can hold many times `OBJECT_BYTES` of entries.
+        An index occurs several times if frames overlap. Do not keep all entries: a merged segment can hold
+        many times `OBJECT_BYTES` once it is decompressed.
         """
-        after = indexes.start - 1
-        for frame in frames:
-            if after < (last := min(int(frame.place[1]), indexes[-1])):
-                with suppress(PermissionError):
-                    yield from self._entries_of(frame, segment, after, None)[: last - after]
-                after = last
+        for frame in self.segment_frames(segment):
+            with suppress(PermissionError):
+                yield from self._entries_of(frame, segment, int(frame.place[0]) - 1, None)
 
     def _entries_of(self, frame: Frame, segment: Segment, after: int, previous: Entry | None) -> list[Entry]:
         """Return a frame's entries after index `after`. Check that they follow `previous`, if given."""
