@@ -20,8 +20,7 @@ from typing import Final
 
 from tests.kubernetes import image, machine
 from tests.kubernetes.api import run
-from tests.modules.archive import s3
-from tests.programs import BUILD
+from tests.programs import BUILD, GARAGE
 
 CONDA: Final = (
     "kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34", "kubernetes-helm=4", "etcd"
@@ -41,7 +40,7 @@ def install(programs: Path) -> None:
     if not (programs / "conda" / "bin" / "kubelet").exists():
         run("micromamba", "create", "--yes", "--prefix", programs / "conda", "-c", "conda-forge", *CONDA)
     if not (BUILD / "garage" / "bin" / "garage").exists():
-        run("env", "-C", image.ROOT, *s3.INSTALL.split())
+        run("env", "-C", image.ROOT, *GARAGE.how_to_install.split())
     if not (programs / "debian").exists():
         with tempfile.TemporaryDirectory(dir=programs) as folder:
             run("env", "-C", folder, "apt-get", "download", *DEBIAN)
