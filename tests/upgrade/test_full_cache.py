@@ -59,6 +59,7 @@ def test_a_full_cache_keeps_a_limit_and_evicts_only_the_excess(
             wait_for(lambda: excess(client) <= 0, "the excess is evicted")
             kept = int(client.call("DBSIZE"))  # type: ignore[call-overload]
             assert kept > 0.99 * keys or excess(client) > -2 * VALUE_BYTES
-            assert kept > 0.9 * keys
+            # How many keys 0.7.0 held depends on the size of its empty process, and so on the interpreter.
+            assert kept > 0.9 * min(keys, limit_mb * MB / VALUE_BYTES)
             replace_all_keys(client, "new")
         assert node.process() is not None
