@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import time
 import urllib.error
@@ -371,6 +372,11 @@ def test_overview_shows_a_stop_of_all_nodes_as_a_gap(page: Page, tmp_path: Path)
         line = "[[[0, 5], [30, 5], [150, 7]]]"
         drawn = page.look(f"import('/console/charts.js').then((it) => it.together({line}, 1))")
         assert drawn == [[0, 30, 31, 150], [5, 5, None, 7]]
+        # The time of a sample is rounded, so the first one may seem to precede the node's first event.
+        events = [[rows[0][0] + 0.3, "leader", 1, server.id]]
+        state = json.dumps({"nodes": [], "mine": {"id": server.id, "time": now, "events": events}})
+        reigns = page.look(f"import('/console/charts.js').then((it) => it.reigns({state}))")
+        assert [each["term"] for each in reigns] == [1]
 
 
 def test_overview_shows_a_failover_on_one_screen(page: Page, cluster: Cluster) -> None:

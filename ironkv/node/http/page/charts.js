@@ -181,7 +181,8 @@ export const witnessOf = ({ nodes, mine }) => nodes.reduce((oldest, { told }) =>
 export function reigns(state) {
   const witness = witnessOf(state);
   const gaps = gapsIn([...Object.values(samples.nodes).flat(), ...witness.events.slice(0, 1)]).map((time) => ({ [TIME]: time, [LEADER]: null }));
-  const earlier = [...sampled(witness), ...gaps].filter((row) => row[TIME] < (witness.events[0]?.[0] ?? Infinity))
+  const started = Math.floor(witness.events[0]?.[0] ?? Infinity); // samples have whole seconds
+  const earlier = [...sampled(witness), ...gaps].filter((row) => row[TIME] < started)
     .sort((a, b) => a[TIME] - b[TIME]).map((row) => [row[TIME], null, null, row[LEADER]]);
   const found = [];
   for (const [at, , term, leader] of [...earlier, ...witness.events]) {
