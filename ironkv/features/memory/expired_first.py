@@ -49,7 +49,9 @@ class ExpiredFirst:
         """Notice keys that have expired since the node became full, and the loss of the leadership."""
         if self.is_freeing:
             self._continue()
-        elif self._admission.space_error is not None:
+            return
+        self._clients.open_gate(self._gate)  # an exception may have interrupted `_continue` before that
+        if self._admission.space_error is not None:
             self.begin()
 
     def _is_needed(self) -> bool:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.features.memory import headroom
+from ironkv.features.memory.expired_first import ExpiredFirst
+from ironkv.server.admission import Admission
 from ironkv.server.dry_runs import MeteredRequest
 from ironkv.state.commands.costs.model import Cost
 from tests.node.virtual import Cluster, VirtualNode
@@ -99,6 +103,26 @@ def test_the_writes_go_on_when_the_leader_changes(cluster: Cluster, full: Virtua
     cluster.elect(cluster.followers()[0].id)
     cluster.advance(200)
     assert not full.server.clients.gates
+
+
+def test_the_writes_go_on_after_an_exception_at_the_end_of_the_wait(
+    cluster: Cluster, full: VirtualNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.automatic_disk = False
+    limit_to(full, 0.6)
+    client = full.client()
+    client.send("SET a 1")
+    with monkeypatch.context() as patch:
+        patch.setattr(ExpiredFirst, "_is_needed", Mock(return_value=False))
+        patch.setattr(Admission, "forget", Mock(side_effect=MemoryError))
+        with pytest.raises(MemoryError):
+            full.features.memory._expired_first.check()
+    cluster.automatic_disk = True
+    full.client().send("CONFIG SET maxmemory 0")
+    for node in cluster.nodes.values():
+        node.do(node.finish)
+    cluster.advance(500)
+    assert client.take() == [b"OK"]
 
 
 def test_a_script_does_not_start_again_after_each_entry_that_frees_keys(
