@@ -125,7 +125,11 @@ class Workers:
             for client in computer.process.server.clients.all:
                 if client.last_command is not None and client.last_command.name.startswith("RAFT"):
                     continue  # a change of members takes no element, and waits until its own deadline
-                waits = client.waits_for is not None if has_leader else client.blocked
+                # A command that a lost leader was running may have taken an element. It waits for its reply
+                # like any other write, and `_note_attempt` checks that it does not block again.
+                forwarded = client.state(ForwardedClient)
+                is_in_doubt = forwarded and forwarded.request_group and forwarded.request_group.tried_in
+                waits = client.waits_for is not None if has_leader else client.blocked and not is_in_doubt
                 is_kept = waits and client.ending and not client.closing
                 must(not is_kept, f"{name} keeps a blocked client that has left")
 
