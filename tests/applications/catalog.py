@@ -63,6 +63,21 @@ def code_of(page: str, heading: str) -> list[str]:
     return re.findall(r"^```\w+\n(.*?)^```", section_of(page, heading), re.MULTILINE | re.DOTALL)
 
 
+def advice_for(subject: str) -> str:
+    """Return the sections of docs/guides/celery.md whose headings begin with `subject`, such as `RQ`."""
+    text = (ROOT / "docs" / "guides" / "celery.md").read_text()
+    return "".join(re.findall(rf"^### {subject}\b.*?(?=^##|\Z)", text, re.MULTILINE | re.DOTALL))
+
+
+def settings_for(subject: str) -> str:
+    """Return all code in the sections of `advice_for`, as one program."""
+    return "".join(re.findall(r"^```\w+\n(.*?)^```", advice_for(subject), re.MULTILINE | re.DOTALL))
+
+
+CELERY_IN_THE_WEB: Final = settings_for("Celery") + settings_for("Web processes of Celery")
+"""Settings of Celery that also suit a process with the variable WEB_PROCESS."""
+
+
 def _django_settings() -> str:
     """Return the settings of django.md with whole URLs, which `ledger` points at one database."""
     code = re.sub(r'f"\{(\w+)\}/\d"', r"\1", code_of("django.md", "Settings")[0])
@@ -73,7 +88,7 @@ DJANGO_SETTINGS: Final = _django_settings()
 _OF_DJANGO: Final = DJANGO_SETTINGS + code_of("django.md", "Locks and rate limits")[0]
 FROM_GUIDES: Final = {
     **{
-        f"{name}-guide": each._replace(environment={"SETTINGS": code_of("celery.md", name)[0]})
+        f"{name}-guide": each._replace(environment={"SETTINGS": settings_for(name)})
         for name, each in IN_SUITE.items()
     },
     "Django-guide": Application((sys.executable, "django_site.py"), (), {"SETTINGS": _OF_DJANGO}),

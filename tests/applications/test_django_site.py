@@ -26,7 +26,7 @@ import pytest
 import redis
 
 from ironkv.testing import Cluster, free_ports, wait_for
-from tests.applications.catalog import OWN, PROGRAMS, code_of
+from tests.applications.catalog import CELERY_IN_THE_WEB, OWN, PROGRAMS, code_of
 from tests.clients.crew import surroundings
 
 PACKAGES = OWN / "django"
@@ -68,7 +68,7 @@ def test_the_django_page_has_all_settings_of_the_celery_page(
     if is_web:
         monkeypatch.setenv("WEB_PROCESS", "1")
     of_django = settings_of(code_of("django.md", "Settings")[0])
-    of_celery = settings_of("".join(code_of("celery.md", "Celery")[:2]))
+    of_celery = settings_of(CELERY_IN_THE_WEB)
     del of_celery["os"]
     found = {name[7:].lower(): value for name, value in of_django.items() if name.startswith("CELERY_")}
     assert {name: found.get(name) for name in of_celery} == of_celery

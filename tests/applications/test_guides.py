@@ -19,7 +19,7 @@ from dramatiq.brokers.redis import RedisBroker
 
 from ironkv.testing import Cluster, Server, wait_for
 from tests.applications.campaign import wait_for_jobs
-from tests.applications.catalog import FROM_GUIDES, JOB_QUEUES, PROGRAMS, Application, code_of
+from tests.applications.catalog import CELERY_IN_THE_WEB, FROM_GUIDES, JOB_QUEUES, PROGRAMS, Application
 from tests.applications.running import Running
 from tests.applications.workloads import OF_ASYNCIO, OF_DRAMATIQ
 from tests.programs import NODE
@@ -71,7 +71,7 @@ def test_a_job_survives_the_crash_of_its_worker(tmp_path: Path) -> None:
 
 def test_a_web_process_gets_an_exception_in_an_outage(tmp_path: Path) -> None:
     """The exception ends each producer. Celery's producer gets the additional settings for web processes."""
-    of_celery = {"SETTINGS": "".join(code_of("celery.md", "Celery")[:2]), "JOB_S": "0.01", "WEB_PROCESS": "1"}
+    of_celery = {"SETTINGS": CELERY_IN_THE_WEB, "JOB_S": "0.01", "WEB_PROCESS": "1"}
     applications = FROM_GUIDES | {"Celery-guide": FROM_GUIDES["Celery-guide"]._replace(environment=of_celery)}
     with (
         Cluster(parent=tmp_path) as cluster,

@@ -11,7 +11,16 @@ from collections.abc import Mapping
 from random import Random
 from typing import Final, NamedTuple
 
-from tests.applications.catalog import DJANGO_SETTINGS, JOB_QUEUES, Application, code_of, section_of
+from tests.applications.catalog import (
+    CELERY_IN_THE_WEB,
+    DJANGO_SETTINGS,
+    JOB_QUEUES,
+    Application,
+    advice_for,
+    code_of,
+    section_of,
+    settings_for,
+)
 
 GUIDE: Final = "guide"
 DEFAULTS: Final = "defaults"
@@ -74,10 +83,10 @@ worker = dict({_PATIENT})
 producer = dict({_IMPATIENT})
 """
 (OF_ASYNCIO,) = code_of("proxy.md", "Use persistent connections")
-OF_DRAMATIQ: Final = dict(re.findall(r"(\w+)=(\d+)", code_of("celery.md", "Dramatiq")[0]))
-_OF_CELERY_WORKERS, _OF_CELERY_IN_THE_WEB = code_of("celery.md", "Celery")[:2]
-(_RQ_URL_OPTIONS,) = re.findall(r"rq worker --url '[^?']*(\?[^']*)'", section_of("celery.md", "RQ"))
-(_DRAMATIQ_URL_OPTIONS,) = re.findall(r'url="[^?"]*(\?[^"]*)"', section_of("celery.md", "Dramatiq"))
+OF_DRAMATIQ: Final = dict(re.findall(r"(\w+)=(\d+)", settings_for("Dramatiq")))
+_OF_CELERY_WORKERS: Final = settings_for("Celery")
+(_RQ_URL_OPTIONS,) = re.findall(r"rq worker --url '[^?']*(\?[^']*)'", advice_for("RQ"))
+(_DRAMATIQ_URL_OPTIONS,) = re.findall(r'url="[^?"]*(\?[^"]*)"', advice_for("Dramatiq"))
 
 _CELERY: Final = JOB_QUEUES["Celery"]._replace(worker=(*JOB_QUEUES["Celery"].worker, "--concurrency", "2"))
 _DRAMATIQ: Final = Application(
@@ -98,7 +107,7 @@ WORKLOADS: Final = {
         _CELERY,
         {
             "SETTINGS": _OF_CELERY_WORKERS,
-            "PRODUCER_SETTINGS": _OF_CELERY_WORKERS + _OF_CELERY_IN_THE_WEB,
+            "PRODUCER_SETTINGS": CELERY_IN_THE_WEB,
             "WEB_PROCESS": "1",
         },
         calls_per_s=5,
@@ -114,7 +123,7 @@ WORKLOADS: Final = {
     ),
     "RQ": Workload(
         JOB_QUEUES["RQ"],
-        {"SETTINGS": code_of("celery.md", "RQ")[0], "WORKER_URL_OPTIONS": _RQ_URL_OPTIONS},
+        {"SETTINGS": settings_for("RQ"), "WORKER_URL_OPTIONS": _RQ_URL_OPTIONS},
         calls_per_s=1,
         job_s=0.3,
     ),
@@ -128,7 +137,7 @@ WORKLOADS: Final = {
         in_hand=16,
         backlog=Order("job", 300, 100),
     ),
-    "BullMQ": Workload(JOB_QUEUES["BullMQ"], {"SETTINGS": code_of("celery.md", "BullMQ")[0]}, calls_per_s=4),
+    "BullMQ": Workload(JOB_QUEUES["BullMQ"], {"SETTINGS": settings_for("BullMQ")}, calls_per_s=4),
     "Django": Workload(
         _SITE,
         {"SETTINGS": DJANGO_SETTINGS, "WEB_PROCESS": "1"},

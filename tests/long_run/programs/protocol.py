@@ -12,7 +12,7 @@ import traceback
 from collections.abc import Callable
 from typing import Any
 
-from tests.applications.catalog import code_of
+from tests.applications.catalog import settings_for
 from tests.long_run.programs import SLOW_JOB_S, SLOW_JOBS
 
 HAS_SLOW_JOBS = SLOW_JOBS in sys.argv
@@ -33,9 +33,9 @@ class _ErrorHandler(logging.Handler):
 
 
 def settings_of(library: str) -> dict[str, Any]:
-    """Run the library's first block of code in the guide with this program's URL, and return its names."""
+    """Run the library's code in the guide with this program's URL, and return its names."""
     names: dict[str, Any] = {}
-    exec(code_of("celery.md", library)[0].replace("redis://127.0.0.1:6379/0", sys.argv[2]), {}, names)
+    exec(settings_for(library).replace("redis://127.0.0.1:6379/0", sys.argv[2]), {}, names)
     return names
 
 
