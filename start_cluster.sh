@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Starts, stops and shows the three nodes of config/node*.toml on this machine: ./start_cluster.sh help
+# Starts, stops and shows the three nodes and the proxy of config/ on this machine: ./start_cluster.sh help
 #
 # This script finds or installs a suitable Python, then runs `ironkv cluster`.
 # IRONKV_START_PYTHON is the interpreter to use instead of .venv, and IRONKV_START_DIR the directory instead of this one.

@@ -25,6 +25,8 @@ from xml.etree import ElementTree
 
 import pytest
 
+from ironkv.admin.local.proxy import PROXY_PORT
+from ironkv.cli.local.ports import FIRST_NODE_PORT, PROXY_ABOVE
 from ironkv.testing import wait_for
 from tests.cli.ports import port_for_a_cluster
 from tests.programs import ANY_REDIS
@@ -35,7 +37,6 @@ BLOCK = re.compile(
     r"(?:<!-- not run here: (\S+) .*?-->\n)?^```(bash|console)\n(.*?)^```", re.MULTILINE | re.DOTALL
 )
 PYTHON_FILE = re.compile(r"^```python\n# (\w+\.py)\n(.*?)^```", re.MULTILINE | re.DOTALL)
-FIRST_PORT = 7000
 
 
 def examples(text: str) -> Iterator[tuple[str, str]]:
@@ -67,7 +68,10 @@ def installs_packages(page: str) -> bool:
 
 
 def with_ports_from(port: int, text: str) -> str:
-    return re.sub(r"\b700\d\b", lambda shown: str(port + int(shown[0]) - FIRST_PORT), text)
+    """Return a page with the nodes of its cluster moved to begin at `port`, and the proxy moved with them."""
+    text = re.sub(r"\b700\d\b", lambda shown: str(port + int(shown[0]) - FIRST_NODE_PORT), text)
+    text = re.sub(rf"\b{PROXY_PORT}\b", str(port + PROXY_ABOVE), text)
+    return text.replace("cluster start --dir demo", f"cluster start --dir demo --port {port}")
 
 
 def without_times(text: str) -> str:
@@ -193,12 +197,12 @@ def test_examples_work_in_a_readers_order_on_one_cluster(with_packages: bool, tm
         assert terminal.run("ironkv cluster start --dir demo").returncode == 0
         for page in GUIDES:
             text = re.sub("(?m)^    ", "", (ROOT / page).read_text())  # blocks within a numbered list
-            terminal.follow(text.replace("redis-cli ", f"redis-cli -p {port} "))
+            terminal.follow(text.replace("redis-cli ", f"redis-cli -p {port + PROXY_ABOVE} "))
 
 
 @pytest.mark.system
 def test_python_example_of_the_readme_takes_its_job(tmp_path: Path) -> None:
-    readme = recording.with_first_port(port_for_a_cluster(), (ROOT / "README.md").read_text())
+    readme = with_ports_from(port_for_a_cluster(), (ROOT / "README.md").read_text())
     section = readme.partition("\n## Use it from Python\n")[2].partition("\n## ")[0]
     (start,) = re.findall(r"(?m)^ironkv .*", section)
     with contextlib.closing(Terminal(tmp_path)) as terminal:

@@ -3,12 +3,14 @@
 #       echo "IRONKV_$name=$(openssl rand -hex 32)"; done > deploy/docker/.env)
 #   docker compose -f deploy/docker/compose.yaml up -d
 #   docker compose -f deploy/docker/compose.yaml run --rm ctl status
-# Ports on this host, as with ./start_cluster.sh: clients use 6379, 6381 and 6383, HTTP uses 8379, 8381 and 8383. The
+#
+# The application's URL is redis://:PASSWORD@127.0.0.1:6379. That is the proxy, which hides failovers. Web processes use its
+# port 6380, on which requests fail in an outage instead of waiting. If Redis runs on this machine, add
+# IRONKV_PROXY_PORT=6390 to .env. IRONKV_FAIL_FAST_PORT changes the second port, and 0 closes it.
+#
+# The nodes have the ports 7000, 7002 and 7004 on this host, and 8379, 8381 and 8383 for HTTP. The
 # console asks for the token. `--profile monitoring` adds Prometheus on 9090 and Grafana on 3000 (user admin), with the
 # dashboard of deploy/grafana and the alerts of deploy/prometheus.
-#
-# Applications connect to the proxy on 6378, which hides failovers from them. Web processes use its port 6377, on
-# which requests fail in an outage instead of waiting. IRONKV_FAIL_FAST_PORT in .env changes that port, and 0 closes it.
 #
 # The nodes upload every write to the volume `archive`. This lets you undo a mistake, but not the loss of this machine.
 # To upload to a bucket, add IRONKV_ARCHIVE_URL=s3://BUCKET/PREFIX and the AWS_ variables below to .env (docs/guides/archive.md).
@@ -56,7 +58,7 @@ services:
       <<: *environment
       IRONKV_NODE_ID: node1
     volumes: ["node1:/data", "archive:/archive", "./cluster.toml:/etc/ironkv/cluster.toml:ro"]
-    ports: ["127.0.0.1:6379:6379", "127.0.0.1:8379:8379"]
+    ports: ["127.0.0.1:7000:6379", "127.0.0.1:8379:8379"]
   node2:
     <<: *node
     hostname: node2
@@ -65,7 +67,7 @@ services:
       IRONKV_NODE_ID: node2
       IRONKV_HTTP_PORT: "8381"
     volumes: ["node2:/data", "archive:/archive", "./cluster.toml:/etc/ironkv/cluster.toml:ro"]
-    ports: ["127.0.0.1:6381:6379", "127.0.0.1:8381:8381"]
+    ports: ["127.0.0.1:7002:6379", "127.0.0.1:8381:8381"]
   node3:
     <<: *node
     hostname: node3
@@ -74,7 +76,7 @@ services:
       IRONKV_NODE_ID: node3
       IRONKV_HTTP_PORT: "8383"
     volumes: ["node3:/data", "archive:/archive", "./cluster.toml:/etc/ironkv/cluster.toml:ro"]
-    ports: ["127.0.0.1:6383:6379", "127.0.0.1:8383:8383"]
+    ports: ["127.0.0.1:7004:6379", "127.0.0.1:8383:8383"]
 
   # The proxy is on this machine's network, because it follows the addresses that the nodes announce.
   proxy:
@@ -83,12 +85,12 @@ services:
     depends_on: [node1, node2, node3]
     entrypoint: ["ironkv", "proxy"]
     command:
-      - --port=6378
-      - --fail-fast-port=${IRONKV_FAIL_FAST_PORT:-6377}
+      - --port=${IRONKV_PROXY_PORT:-6379}
+      - --fail-fast-port=${IRONKV_FAIL_FAST_PORT:-6380}
       - --http-port=8378
-      - 127.0.0.1:6379
-      - 127.0.0.1:6381
-      - 127.0.0.1:6383
+      - 127.0.0.1:7000
+      - 127.0.0.1:7002
+      - 127.0.0.1:7004
     environment:
       IRONKV_HTTP_PORT: "8378" # for the health check of the image
 
@@ -101,6 +103,7 @@ services:
     entrypoint: ["ironkv"]
     environment:
       <<: *bucket
+      IRONKV_ENDPOINTS: 127.0.0.1:7000,127.0.0.1:7002,127.0.0.1:7004 # the nodes also answer in an outage
       IRONKV_PASSWORD: ${IRONKV_SERVER_REQUIREPASS:?choose a password for clients}
     volumes: ["archive:/archive"]
 

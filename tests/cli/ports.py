@@ -8,7 +8,7 @@ import socket
 
 from ironkv.admin.local.nodes import HTTP_ABOVE
 from ironkv.admin.local.processes import port_is_free
-from ironkv.cli.local.directory import PROXY_ABOVE
+from ironkv.cli.local.ports import PROXY_ABOVE, ClusterPorts, choose_ports
 from ironkv.testing.ports import LOWEST_PORT
 
 BLOCK = 20
@@ -29,6 +29,12 @@ def port_for_a_cluster() -> int:
             continue
         atexit.register(lock.close)
         ports = range(first + 1, first + BLOCK)
-        if all(port_is_free("127.0.0.1", port + offset) for port in ports for offset in (0, HTTP_ABOVE)):
+        offsets = (0, PROXY_ABOVE, HTTP_ABOVE)
+        if all(port_is_free("127.0.0.1", port + offset) for port in ports for offset in offsets):
             return first + 1
     raise RuntimeError("no block of ports is free")
+
+
+def ports_from(first: int, node_count: int) -> ClusterPorts:
+    """Return the ports of a cluster for which the user has given only --port."""
+    return choose_ports(node_count, first, None, None)

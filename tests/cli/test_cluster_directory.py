@@ -12,7 +12,7 @@ from ironkv.cli.local.directory import VARIABLE, ClusterDirectory, share_secret
 from ironkv.config.access import access_settings
 from ironkv.config.sources import load
 from ironkv.storage.origins import Origin, write_origins
-from tests.cli.ports import port_for_a_cluster
+from tests.cli.ports import port_for_a_cluster, ports_from
 
 pytestmark = pytest.mark.system
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.system
 def test_nodes_have_every_second_port(count: int, tmp_path: Path) -> None:
     port = port_for_a_cluster()
     directory = ClusterDirectory(tmp_path / "new" / "cluster")
-    directory.create(port, count)
+    directory.create(ports_from(port, count))
     loaded = [load(["--config", str(file)], {}) for file in directory.files()]
     assert [each.server.port for each in loaded] == [port + 2 * number for number in range(count)]
     assert {each.cluster.enabled for each in loaded} == {count > 1}
@@ -31,7 +31,7 @@ def test_a_taken_http_port_is_passed_over(tmp_path: Path) -> None:
     port = port_for_a_cluster()
     directory = ClusterDirectory(tmp_path)
     with socket.create_server(("127.0.0.1", port + 2000)):
-        directory.create(port, 2)
+        directory.create(ports_from(port, 2))
     assert [node.settings.http_port for node in directory.open().nodes] == [port + 2001, port + 2002]
 
 
@@ -39,7 +39,7 @@ def test_options_that_contradict_the_directory_are_refused(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     port = port_for_a_cluster()
-    ClusterDirectory(tmp_path).create(port, 3)
+    ClusterDirectory(tmp_path).create(ports_from(port, 3))
     for other in (["--port", str(port + 1)], ["--nodes", "5"]):
         assert main(["cluster", "start", "--dir", str(tmp_path), *other]) == 64
         assert f"already has a cluster with --port {port} --nodes 3" in capsys.readouterr().err
@@ -50,7 +50,7 @@ def test_the_directory_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setenv(VARIABLE, "named")
     assert ClusterDirectory.find(None).path == tmp_path / "named"
     assert ClusterDirectory.find(None).path == tmp_path / "ironkv-cluster"
-    ClusterDirectory(tmp_path).create(port_for_a_cluster(), 1)
+    ClusterDirectory(tmp_path).create(ports_from(port_for_a_cluster(), 1))
     assert ClusterDirectory.find(None).path == tmp_path
     assert ClusterDirectory.find(Path("given")).path == tmp_path / "given"
 
@@ -61,7 +61,7 @@ def test_restored_cluster_gets_a_secret_and_a_token_at_its_first_start(
     tmp_path: Path, continued_ms: int | None, is_new: bool
 ) -> None:
     directory = ClusterDirectory(tmp_path)
-    directory.create(port_for_a_cluster(), 3)
+    directory.create(ports_from(port_for_a_cluster(), 3))
     cluster = directory.open()
     for node in cluster.nodes:
         node.data_dir.mkdir(parents=True)
@@ -75,7 +75,7 @@ def test_restored_cluster_gets_a_secret_and_a_token_at_its_first_start(
 
 def test_further_shard_takes_the_access_settings_of_the_first(tmp_path: Path) -> None:
     directory = ClusterDirectory(tmp_path)
-    directory.create(port_for_a_cluster(), 1, 1)
+    directory.create(ports_from(port_for_a_cluster(), 1), shards=1)
     (tmp_path / "data").mkdir()
     (file,) = directory.files()
     text = file.read_text().replace("[server]", '[server]\nsentinel_discovery = "open"\nusers = "app on"')
@@ -93,7 +93,7 @@ def test_further_shard_gets_the_current_password_of_default(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, user: str, expected: str
 ) -> None:
     directory = ClusterDirectory(tmp_path)
-    directory.create(port_for_a_cluster(), 1, 1)
+    directory.create(ports_from(port_for_a_cluster(), 1), shards=1)
     (tmp_path / "data").mkdir()
     (file,) = directory.files()
     file.write_text(file.read_text().replace("[server]", '[server]\nrequirepass = "of the file"'))

@@ -32,8 +32,10 @@ from ironkv.cli.local.directory import SECRET_FILE, ClusterDirectory
 from ironkv.cli.online.node_queries import read_status
 from ironkv.system.process_info import command_line, port_holder
 from ironkv.testing import Cluster, free_ports, wait_for
+from tests.cli.ports import port_for_a_cluster
 from tests.cluster.conftest import CALM
 from tests.server.test_tls import Authority
+from tools.docs.recording import prepare_checkout
 
 SCRIPT = Path(__file__).resolve().parents[2] / "start_cluster.sh"
 COMPREHENSIVE = SCRIPT.with_name("test_ironkv_cluster.py")
@@ -167,6 +169,25 @@ def test_start_status_test_logs_and_stop_work(script: Script) -> None:
     assert stopped.returncode == 1
     assert stopped.stdout.count("❌ STOPPED") == 3
     assert script.run("stop").returncode == 0, "nothing to stop is no error"
+
+
+@pytest.mark.system
+def test_the_cluster_of_the_checkout_has_a_proxy_and_rejecting_followers(tmp_path: Path) -> None:
+    port = port_for_a_cluster()  # it stands for 6379
+    prepare_checkout(tmp_path, port)
+    environment = {**os.environ, "IRONKV_START_DIR": str(tmp_path), "IRONKV_START_PYTHON": sys.executable}
+    environment["IRONKV_RAFT_ELECTION_TIMEOUT_MS"] = "3000"  # a busy machine must not cause an election
+    try:
+        shown = subprocess.run([SCRIPT, "start"], env=environment, capture_output=True, text=True, check=True)
+        assert f"port {port + 6}, fail-fast port {port + 7}" in shown.stdout
+        assert shown.stdout.endswith(
+            f"replaces the one with 6379 in the guides: redis://127.0.0.1:{port + 6}\n"
+        )
+        for offset, reply in ((0, "OK"), (2, "NOTLEADER"), (4, "NOTLEADER"), (6, "OK"), (7, "OK")):
+            with Client("127.0.0.1", port + offset, 60.0) as client:
+                assert str(client.pipeline([("SET", "a", 1)])[0]).startswith(reply)
+    finally:
+        main(["cluster", "stop", "--dir", str(tmp_path)])
 
 
 @pytest.mark.nightly
@@ -570,11 +591,9 @@ def test_commands_work_with_a_tls_only_client_port(tmp_path: Path) -> None:
         assert script.run("start", "--proxy-port", str(proxy_port)).returncode == 0
         done = script.run("status")
         assert done.returncode == 0
-        for port in (node.port, proxy_port):
-            assert (
-                f"--cacert {mine.authority} --cert {mine.certificate} --key {mine.key} -p {port}"
-                in done.stdout
-            )
+        files_shown = f"--cacert {mine.authority} --cert {mine.certificate} --key {mine.key}"
+        assert f"{files_shown} -p {proxy_port}" in done.stdout
+        assert done.stdout.endswith(f" rediss://127.0.0.1:{proxy_port}\n")
         context = ClusterDirectory(script.cluster.directory).access().context
         with Client("127.0.0.1", proxy_port, 60, context) as client:
             assert client.call("INCR", "counter") == 1

@@ -77,8 +77,10 @@ def test_compose_proxy_names_the_published_ports() -> None:
     proxy = compose()["services"]["proxy"]
     with_defaults = [re.sub(r"\$\{\w+:-(.*)\}", r"\1", word) for word in proxy["command"]]
     options = parse([*proxy["entrypoint"][1:], *with_defaults])
-    assert (options.port, options.fail_fast_port) == (6378, 6377)
-    assert [port for _, port in options.nodes] == [6379, 6381, 6383]
+    assert (options.port, options.fail_fast_port) == (6379, 6380)
+    assert [port for _, port in options.nodes] == [7000, 7002, 7004]
+    endpoints = compose()["services"]["ctl"]["environment"]["IRONKV_ENDPOINTS"]
+    assert endpoints == ",".join(f"{host}:{port}" for host, port in options.nodes)
     assert str(options.http_port) == proxy["environment"]["IRONKV_HTTP_PORT"]
 
 
@@ -87,9 +89,9 @@ def test_compose_builds_the_image_once() -> None:
     assert [name for name, each in compose()["services"].items() if "build" in each] == ["node1"]
 
 
-def test_published_ports_equal_those_of_start_cluster() -> None:
+def test_nodes_leave_the_default_port_to_the_proxy() -> None:
     published = {name: [port.split(":")[1] for port in each["ports"]] for name, each in services().items()}
-    assert published == {"node1": ["6379", "8379"], "node2": ["6381", "8381"], "node3": ["6383", "8383"]}
+    assert published == {"node1": ["7000", "8379"], "node2": ["7002", "8381"], "node3": ["7004", "8383"]}
 
 
 def test_announced_addresses_are_the_published_ones() -> None:

@@ -311,16 +311,18 @@ def test_the_proxy_is_a_deployment_of_its_own(values: dict[str, Any]) -> None:
     assert has_tls == (options.tls_port == 6379) == ("volumes" in pod["spec"]) == (values is EVERYTHING)
 
 
-@pytest.mark.parametrize(("port", "opened"), [(None, [6379]), (0, [6379]), (6380, [6379, 6380])])
-def test_the_service_of_the_proxy_can_have_a_fail_fast_port(port: int | None, opened: list[int]) -> None:
+@pytest.mark.parametrize(
+    ("given", "opened"), [({}, [6379, 6380]), ({"failFastPort": None}, [6379]), ({"failFastPort": 0}, [6379])]
+)
+def test_the_service_of_the_proxy_has_a_fail_fast_port(given: dict[str, Any], opened: list[int]) -> None:
     kubernetes_validate = pytest.importorskip("kubernetes_validate")
-    found = objects({**REQUIRED, "proxy": {"enabled": True, "failFastPort": port}})
+    found = objects({**REQUIRED, "proxy": {"enabled": True, **given}})
     deployment = one(found, "Deployment")
     (service,) = [each for each in of_kind(found, "Service") if each["metadata"]["name"] == "ironkv-proxy"]
     for each in (deployment, service):
         kubernetes_validate.validate(each, "1.25", strict=True)
     (container,) = deployment["spec"]["template"]["spec"]["containers"]
-    assert parse([*container["command"][1:], *container["args"]]).fail_fast_port == (port or 0)
+    assert parse([*container["command"][1:], *container["args"]]).fail_fast_port == (0 if given else 6380)
     targets = {each["name"]: each["containerPort"] for each in container["ports"]}
     assert [each["port"] for each in service["spec"]["ports"]] == opened
     assert [targets[each["targetPort"]] for each in service["spec"]["ports"]] == opened

@@ -149,11 +149,11 @@ def test_local_cluster_works_without_a_checkout(release: Path, installed: Path, 
     port = port_for_a_cluster()
     try:
         started = run(ironkv, "cluster", "start", "--dir", "demo", "--port", str(port), cwd=tmp_path)
-        assert started.count("✅ RUNNING") == 3
+        assert started.count("✅ RUNNING") == 4
         assert "(100 %)" in run(ironkv, "cluster", "test", "--dir", "demo", cwd=tmp_path)
         shown = json.loads(run(ironkv, "cluster", "status", "--dir", "demo", "--json", cwd=tmp_path))
         assert [node["port"] for node in shown["nodes"]] == [port, port + 2, port + 4]
-        with redis.Redis(port=port) as client:
+        with redis.Redis.from_url(started.split()[-1]) as client:
             assert client.info()["ironkv_version"] == f"{__version__}+{commit_of(release)}"
     finally:
         run(ironkv, "cluster", "stop", "--dir", "demo", cwd=tmp_path)

@@ -28,7 +28,7 @@ PICTURE: Final = ROOT / "docs" / "images" / "failover.svg"
 MARK: Final = "<!-- not run here: tools/docs/recording.py "
 """Beginning of the comment in front of the block that is recorded."""
 FIRST_PORT: Final = 6379
-"""First port of the cluster that the files in config/ describe. The README adds a proxy on 6385."""
+"""First port of the cluster that the files in config/ describe. Its proxy has 6385 and 6386."""
 PROMPT: Final = "$ "
 KILLED: Final = "killed the leader"
 """Line that the README's command prints when it has sent the signal."""
@@ -63,13 +63,13 @@ class RecordingFailed(Exception):
 
 def with_first_port(port: int, text: str) -> str:
     """Return the README or a settings file with the ports of the cluster moved to begin at `port`."""
-    return re.sub(r"\b63(79|8[0-5])\b", lambda shown: str(port + int(shown[0]) - FIRST_PORT), text)
+    return re.sub(r"\b63(79|8[0-6])\b", lambda shown: str(port + int(shown[0]) - FIRST_PORT), text)
 
 
 def prepare_checkout(folder: Path, port: int = FIRST_PORT) -> str:
     """Copy the settings of the README's cluster into `folder`, and return the README. Both use `port`."""
     (folder / "config").mkdir()
-    for file in (ROOT / "config").glob("node*.toml"):
+    for file in (*(ROOT / "config").glob("node*.toml"), *(ROOT / "config").glob("*-port")):
         (folder / "config" / file.name).write_text(with_first_port(port, file.read_text()))
     return with_first_port(port, (ROOT / "README.md").read_text())
 

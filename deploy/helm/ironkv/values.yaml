@@ -104,9 +104,9 @@ proxy:
   # for <fullname>-proxy.<namespace>.svc.
   enabled: false
   replicas: 2
-  # A second port of that service for web processes, such as 6380. In an outage, requests get CLUSTERDOWN there instead
+  # A second port of that service for web processes, beside 6379. In an outage, requests get CLUSTERDOWN there instead
   # of waiting (docs/guides/proxy.md). 0: none.
-  failFastPort: 0
+  failFastPort: 6380
   # More options, such as --maxclients=20000.
   extraArgs: []
   resources:

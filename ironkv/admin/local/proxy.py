@@ -6,6 +6,7 @@ import socket
 import sys
 from pathlib import Path
 from typing import Final
+from urllib.parse import quote
 
 from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply
 from ironkv.admin.client.outcomes import Outcome, outcome_of
@@ -14,6 +15,8 @@ from ironkv.admin.local.nodes import Node
 
 HOST: Final = "127.0.0.1"
 PROXY_ID: Final = "proxy"
+PROXY_PORT: Final = 6379
+"""Port of the proxy in production and in the guides. The fail-fast port is the next one."""
 ANSWER_S: Final = 3.0
 
 
@@ -26,6 +29,12 @@ class LocalProxy(BackgroundProgram):
         self.fail_fast_port = fail_fast_port
         """The port for web processes, or 0 if the proxy has none."""
         self._node = node
+
+    def url(self, port: int) -> str:
+        """Return the URL for one of the proxy's ports. The word PASSWORD stands in for a password."""
+        scheme = "redis" if self._node.settings.tls is None else "rediss"
+        login = f"{quote(self._node.user, safe='')}:PASSWORD@" if self._node.password else ""
+        return f"{scheme}://{login}{HOST}:{port}"
 
     def _command_line(self) -> list[str]:
         words = [*proxy_command_line(self.port, self._node), "--dir", str(self.directory)]

@@ -5,6 +5,7 @@ and `stop` work before anything is installed.
 
     start_cluster   the subcommands and their arguments
     directory       the files of a cluster: find, create, read, lock
+    ports           the ports of a new cluster
     lifecycle       start and stop the nodes and the proxy
     sharding        form, add and retire shards
     status          the table of the nodes

@@ -11,7 +11,7 @@ import secrets
 import shlex
 import sys
 import tomllib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -23,17 +23,14 @@ from ironkv.admin.local.nodes import HTTP_ABOVE, Node, NodeFileSettings
 from ironkv.admin.local.processes import port_is_free
 from ironkv.admin.local.proxy import LocalProxy
 from ironkv.cli.failure import Refused, WrongUsage
+from ironkv.cli.local.ports import PORT_MAX, ClusterPorts, free_port
 from ironkv.config import local_cluster
-from ironkv.system.process_info import port_holder
 
 VARIABLE: Final = "IRONKV_START_DIR"
 DEFAULT: Final = Path("ironkv-cluster")
 SECRET_FILE: Final = "IRONKV_CLUSTER_SECRET_FILE"
 TOKEN: Final = "IRONKV_HTTP_TOKEN"
 HOST: Final = "127.0.0.1"
-PORT_MAX: Final = 65535
-PROXY_ABOVE: Final = 1000
-"""Offset of the usual port of the proxy from the first client port."""
 INHERITED: Final = {
     "server": (
         "requirepass", "previous_requirepass", "aclfile", "users", "protected_mode", "sentinel_discovery",
@@ -136,34 +133,17 @@ class ClusterDirectory:
         """Return the nodes of the first shard, or all nodes of a cluster without shards."""
         return next(iter(self.shards(cluster).values()))
 
-    def create(self, port: int, count: int, shards: int = 0) -> None:
-        """Write the settings files for a new cluster of `count` nodes, or of `count` nodes per shard.
-
-        The nodes get the client ports `port`, `port` + 2 and so on. Each node's cluster port is its client
-        port plus 1. If a port is taken, raises Refused before anything is written, so that the user can retry
-        with another port.
-        """
-        ports = range(port, port + 2 * count * max(shards, 1))
-        if ports[-1] > PORT_MAX:
-            raise WrongUsage(f"--port must be at most {PORT_MAX + 1 - len(ports)}: each node needs two ports")
-        for each in ports:
-            if not port_is_free(HOST, each):
-                raise Refused(
-                    f"port {each} is taken by {port_holder(each)}, "
-                    f"and the cluster needs {port} to {ports[-1]}: choose others with --port",
-                    exit_status.UNAVAILABLE,
-                )
-        reserved = [*ports]
+    def create(self, ports: ClusterPorts, shards: int = 0) -> None:
+        """Write the settings files for a new cluster. Its `shards` get the same number of nodes each."""
+        reserved = [*ports.nodes, ports.proxy, ports.fail_fast]
+        count = len(ports.nodes) // 2 // max(shards, 1)
         files = dict[str, str]()
         for index in range(max(shards, 1)):
             name = shard_name(index + 1) if shards else ""
-            own = ports[2 * count * index :][: 2 * count]
+            own = ports.nodes[2 * count * index :][: 2 * count]
             files |= _node_files(1 + count * index, own, reserved, name, index)
-        proxy_port = 0
-        if shards:  # a client without cluster support could not use them otherwise
-            proxy_port = _free_port(port, PROXY_ABOVE, reserved, "the proxy")
         self._write(files, is_sharded=bool(shards))
-        self.set_proxy_ports(proxy_port, 0)
+        self.set_proxy_ports(ports.proxy, ports.fail_fast)
 
     def add_shard(self, name: str) -> None:
         """Write the files of a further shard of the size of the first, on the next free ports."""
@@ -220,19 +200,28 @@ class ClusterDirectory:
                 return node.access
         raise Refused(f"no node is running: `{self.command('start')}` starts them", exit_status.UNAVAILABLE)
 
-    def substitutes_for(self, host: str, port: int) -> list[Node]:
-        """Return the running nodes of a shard if its node with this address is down, and otherwise none.
+    def endpoints_for(self, host: str, port: int) -> list[tuple[str, int]]:
+        """Return the addresses that a tool should try when the user means this one, in their order.
 
-        The result is also empty unless the current user has started this cluster, because a tool would send
-        its password to these nodes. Raises Refused if a settings file is invalid.
+        If this cluster's proxy runs there, they are those of the running nodes, which also answer in an
+        outage. If the address is that of a stopped proxy or node, another server may have it now. So the
+        address itself comes first, and the running nodes follow.
+
+        No node is added unless the current user has started this cluster, because a tool would send its
+        password to these nodes. Raises Refused if a settings file is invalid.
         """
+        given = (host, port)
         if local_cluster.node_file(self.path, "node1") is None:
-            return []
+            return [given]
         cluster = NodeSet([Node(_settings(file), self.path) for file in self.files()])
+        proxy = self.proxy(cluster)
+        if proxy is not None and (HOST, proxy.port) == given:
+            nodes = _running_addresses(cluster)
+            return nodes if nodes and proxy.process() is not None else [given, *nodes]
         for shard in self.shards(cluster).values():
-            if any((node.host, node.port) == (host, port) and node.process() is None for node in shard.nodes):
-                return [node for node in shard.nodes if node.process() is not None]
-        return []
+            if any((node.host, node.port) == given and node.process() is None for node in shard.nodes):
+                return [given, *_running_addresses(shard)]
+        return [given]
 
     @property
     def token_file(self) -> Path:
@@ -283,6 +272,10 @@ def shard_name(number: int) -> str:
     return f"shard{number}"
 
 
+def _running_addresses(cluster: NodeSet) -> list[tuple[str, int]]:
+    return [(node.host, node.port) for node in cluster.nodes if node.process() is not None]
+
+
 def _number(file: Path) -> int:
     """Return the number in the name of a node's file; 0 if it has none."""
     return int(found[0]) if (found := re.search("[0-9]+", file.stem)) else 0
@@ -301,7 +294,7 @@ def _node_files(
     members = [(f"node{each}", port, port + 1) for each, port in enumerate(ports[::2], number)]
     http_ports: dict[str, int] = {}
     for name, client_port, _ in members:
-        http_ports[name] = _free_port(client_port, HTTP_ABOVE, reserved, "HTTP")
+        http_ports[name] = free_port(client_port, HTTP_ABOVE, reserved, "HTTP")
         reserved.append(http_ports[name])
     files = {}
     for position, name in enumerate(http_ports):
@@ -341,16 +334,6 @@ def _read_port(file: Path) -> int:
     if not (text.isdecimal() and 1 <= int(text) <= PORT_MAX):
         raise WrongUsage(f"{file} must contain a port from 1 to {PORT_MAX}")
     return int(text)
-
-
-def _free_port(client_port: int, offset: int, reserved: Sequence[int], purpose: str) -> int:
-    """Return the port `client_port + offset`, or the next free port if that one is in use or `reserved`."""
-    usual = client_port + offset
-    candidates: list[int] = [*range(usual, PORT_MAX + 1), *range(client_port - offset, 1024, -1)]
-    for port in candidates:
-        if port not in reserved and port_is_free(HOST, port):
-            return port
-    raise Refused(f"no port is free for {purpose}", exit_status.UNAVAILABLE)
 
 
 def _settings(file: Path) -> NodeFileSettings:

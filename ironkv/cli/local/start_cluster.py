@@ -15,21 +15,22 @@ from ironkv import exit_status
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.admin.local.cluster import NodeSet
 from ironkv.admin.local.nodes import Node
-from ironkv.admin.local.proxy import PROXY_ID, LocalProxy
+from ironkv.admin.local.proxy import PROXY_ID, PROXY_PORT, LocalProxy
 from ironkv.cli import arguments
 from ironkv.cli.arguments import add_command
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.local import lifecycle, smoke_test, status
-from ironkv.cli.local.directory import DEFAULT, PROXY_ABOVE, VARIABLE, ClusterDirectory
+from ironkv.cli.local.directory import DEFAULT, VARIABLE, ClusterDirectory
 from ironkv.cli.local.lifecycle import GRACE_S
+from ironkv.cli.local.ports import FIRST_NODE_PORT, PROXY_ABOVE, check_proxy_options, choose_ports
 
-PORT: Final = 6379
 NODES: Final = 3
 
 EPILOG: Final = f"""\
 examples:
-  ironkv cluster start --dir demo --port 7000    # three nodes on 7000, 7002 and 7004
-  ironkv cluster stop --dir demo node2           # stop one of them
+  ironkv cluster start --dir demo                       # three nodes behind redis://127.0.0.1:6379
+  ironkv cluster start --dir other --proxy-port 6390    # if Redis or another cluster has that port
+  ironkv cluster stop --dir demo node2                  # stop one node
   ironkv cluster status --dir demo
 
 Without --dir, the directory is ${VARIABLE}, or the working directory if it has config/node1.toml, or else \
@@ -47,10 +48,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     commands = parser.add_subparsers(
         title="commands", metavar="COMMAND", parser_class=arguments.CommandLineParser
     )
-    starting = add_command(commands, "start", "Start the stopped nodes and wait for a leader", _start)
-    stopping = add_command(commands, "stop", "Stop the nodes", _stop)
-    restarting = add_command(commands, "restart", "Stop the nodes, then start them", _restart)
-    showing = add_command(commands, "status", "Show the nodes and the leader", _status)
+    starting = add_command(commands, "start", "Start the stopped nodes and the proxy", _start)
+    stopping = add_command(commands, "stop", "Stop the proxy and the nodes", _stop)
+    restarting = add_command(commands, "restart", "Stop the proxy and the nodes, then start them", _restart)
+    showing = add_command(commands, "status", "Show the nodes, the proxy and its URL", _status)
     testing = add_command(commands, "test", "Check the running cluster in a few seconds", _test)
     tailing = add_command(commands, "logs", "Show the last lines of the logs", _logs)
     for each in (parser, *commands.choices.values()):
@@ -67,31 +68,34 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             help=f"id of a node, name of a shard, or `{PROXY_ID}` (default: all)",
         )
     starting.epilog = (
-        "If the directory has no cluster yet, this command creates one. The nodes serve clients on PORT, "
-        "PORT+2 and so on, and talk to each other on PORT+1, PORT+3 and so on. A node's HTTP port is its "
-        "client port plus 2000. "
-        "Followers forward writes to the leader. If a started node has the highest raft.priority, the "
-        "command returns once that node is the leader."
+        "If the directory has no cluster yet, this command creates one, which keeps its ports from then on. "
+        "Applications connect to the proxy, which hides failovers from them. The nodes serve clients on "
+        "PORT, PORT+2 and so on, and talk to each other on PORT+1, PORT+3 and so on. A node's HTTP port is "
+        "its client port plus 2000. Followers forward writes to the leader. If a started node has the "
+        "highest raft.priority, the command returns once that node is the leader."
     )
     starting.add_argument(
-        "-p", "--port", type=arguments.port, help=f"first client port of a new cluster (default: {PORT})"
-    )
+        "-p", "--port", type=arguments.port,
+        help=f"client port of the first node of a new cluster (default: {FIRST_NODE_PORT}, or the next free "
+        "hundred)",
+    )  # fmt: skip
     starting.add_argument(
         "--nodes", type=arguments.integer(1, 9), metavar="N", help=f"size of a new cluster (default: {NODES})"
     )
     starting.add_argument(
         "--shards", type=arguments.integer(1, 100), metavar="N",
-        help="create N shards with --nodes nodes each, and a proxy in front of them",
+        help="create N shards with --nodes nodes each",
     )  # fmt: skip
     starting.add_argument(
         "--proxy-port", type=arguments.integer(0, 65535), metavar="PORT",
-        help="run a proxy on this port, also at later starts; 0 removes the proxy "
-        f"(default: none, but --port + {PROXY_ABOVE} for a new cluster with --shards)",
+        help="port of the proxy, also at later starts; 0 removes the proxy "
+        f"(default for a new cluster: {PROXY_PORT}, or --port plus {PROXY_ABOVE} if that is given)",
     )  # fmt: skip
     starting.add_argument(
         "--fail-fast-port", type=arguments.integer(0, 65535), metavar="PORT",
-        help="give the proxy a second port for web processes, also at later starts: in an outage, requests "
-        "get CLUSTERDOWN there instead of waiting; 0 removes the port (default: none)",
+        help="second port of the proxy, for web processes, also at later starts: in an outage, requests get "
+        "CLUSTERDOWN there instead of waiting; 0 removes the port (default for a new cluster: the proxy's "
+        "port plus 1)",
     )  # fmt: skip
     starting.add_argument(
         "--forward", action="store_true",
@@ -141,8 +145,10 @@ def _start(options: argparse.Namespace) -> int:
     if options.forward and (options.shards or directory.sharded_mark.exists()):
         raise WrongUsage("--forward does not work with shards, whose nodes redirect their clients")
     if not directory.files():
+        node_count = (options.nodes or NODES) * (options.shards or 1)
+        ports = choose_ports(node_count, options.port, options.proxy_port, options.fail_fast_port)
         with arguments.commentary(options):
-            directory.create(options.port or PORT, options.nodes or NODES, options.shards or 0)
+            directory.create(ports, options.shards or 0)
     cluster = directory.open()
     shards = directory.shards(cluster)
     found = {
@@ -185,10 +191,7 @@ def _change_proxy_ports(
         port = former_port
     if fail_fast_port is None:
         fail_fast_port = former_fail_fast_port if port else 0
-    if fail_fast_port and not port:
-        raise WrongUsage("--fail-fast-port needs a proxy: add --proxy-port PORT")
-    if fail_fast_port and fail_fast_port == port:
-        raise WrongUsage(f"--fail-fast-port and --proxy-port must differ, but both would be {port}")
+    check_proxy_options(port, fail_fast_port)
     if (port, fail_fast_port) == (former_port, former_fail_fast_port):
         return
     former = directory.proxy(cluster)

@@ -31,7 +31,7 @@ from ironkv.admin.diagnosis.findings import (
 )
 from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
 from ironkv.admin.local.nodes import CANDIDATE, FOLLOWER, LEADER, LOADING, LOCKED, Facts, Node
-from ironkv.admin.local.proxy import HOST, LocalProxy, accepts_connections
+from ironkv.admin.local.proxy import HOST, PROXY_PORT, LocalProxy, accepts_connections
 from ironkv.cli.advice import with_connection
 from ironkv.system.process_info import port_holder
 
@@ -122,10 +122,12 @@ def show(
         _print_problems(problems)
         if not (status or has_error):
             leader = next(row.node for row in rows if _role(row) == LEADER)
-            way = _redis_cli_options(leader, leader.host, leader.port)
+            way = _redis_cli_options(leader, proxy)
             print(f"✓ the cluster is up, and {leader.id} leads: redis-cli {way}")
-            if proxy is not None:
-                _print_way_to_proxy(proxy, leader)
+            if proxy is None:
+                print("  a proxy would hide failovers from clients: `start --proxy-port PORT` adds one")
+            else:
+                _print_urls(proxy)
     return exit_status.FAILED if has_error and not after_start else status
 
 
@@ -173,12 +175,13 @@ def show_shards(
                 )
                 print(_with_directory(problem, node))
         elif not (status or has_error):
-            node = first[0].node
-            print(f"✓ the cluster is up: redis-cli -c {_redis_cli_options(node, node.host, node.port)}")
+            way = _redis_cli_options(first[0].node, proxy)
             if proxy is None:
+                print(f"✓ the cluster is up: redis-cli -c {way}")
                 print("  clients without cluster support need a proxy: `start --proxy-port PORT` adds one")
             else:
-                _print_way_to_proxy(proxy, first[0].node)
+                print(f"✓ the cluster is up: redis-cli {way}")
+                _print_urls(proxy)
     return exit_status.FAILED if has_error and not after_start else status
 
 
@@ -253,13 +256,18 @@ def _proxy_document(row: ProxyRow | None) -> dict[str, object] | None:
         "ok": row.is_up,
         "port": row.proxy.port,
         "fail_fast_port": row.proxy.fail_fast_port or None,
+        "url": row.proxy.url(row.proxy.port),
         "pid": row.pid,
         "log": str(row.proxy.log_path),
     }
 
 
-def _print_way_to_proxy(proxy: LocalProxy, node: Node) -> None:
-    print(f"  through the proxy, with any client: redis-cli {_redis_cli_options(node, HOST, proxy.port)}")
+def _print_urls(proxy: LocalProxy) -> None:
+    """Print the addresses for applications. The last line ends with the one that most of them need."""
+    if proxy.fail_fast_port:
+        print(f"  for web requests, which fail fast in an outage: {proxy.url(proxy.fail_fast_port)}")
+    instead = "" if proxy.port == PROXY_PORT else f", which replaces the one with {PROXY_PORT} in the guides"
+    print(f"  the application's URL{instead}: {proxy.url(proxy.port)}")
 
 
 def _cluster_fields(rows: Sequence[Row]) -> Mapping[str, str]:
@@ -271,8 +279,9 @@ def _cluster_fields(rows: Sequence[Row]) -> Mapping[str, str]:
     return {}
 
 
-def _redis_cli_options(node: Node, host: str, port: int) -> str:
-    """Return the options with which redis-cli connects to an address, with a node's TLS and login."""
+def _redis_cli_options(node: Node, proxy: LocalProxy | None) -> str:
+    """Return the options with which redis-cli reaches the proxy, or else the node, with TLS and a login."""
+    host, port = (node.host, node.port) if proxy is None else (HOST, proxy.port)
     words = []
     if (tls := node.settings.tls) is not None:
         words.append("--tls")

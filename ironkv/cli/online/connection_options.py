@@ -29,7 +29,6 @@ from ironkv import exit_status
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import PASSWORDS, USER
 from ironkv.admin.client.endpoints import choose_endpoint
-from ironkv.admin.local.nodes import Node
 from ironkv.cli import arguments
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.local.directory import ClusterDirectory
@@ -140,9 +139,12 @@ def add_options(parser: argparse.ArgumentParser, *, with_dir: bool = True) -> No
     parser.set_defaults(has_connection_options=True)
     option = parser.add_argument_group("connection", argument_default=argparse.SUPPRESS).add_argument
     option(
-        "-h", "--host", type=host, help=f"address of any node, in place of {ENDPOINTS} (default: 127.0.0.1)"
+        "-h",
+        "--host",
+        type=host,
+        help=f"address of any node, in place of {ENDPOINTS} (default: 127.0.0.1)",
     )
-    option("-p", "--port", type=arguments.port, help="client port of that node (default: 6379)")
+    option("-p", "--port", type=arguments.port, help="client port of that node or of a proxy (default: 6379)")
     option("-u", "--url", type=url, action=_SetFromUrl, help=f"{URL_FORM}, or rediss://... for TLS")
     if with_dir:
         option("--dir", type=arguments.path, metavar="DIR", help=DIR_HELP)
@@ -238,11 +240,11 @@ def endpoints_from(options: argparse.Namespace) -> list[Access]:
         return [access]
     if given.endpoints:
         return [access.for_node(*each) for each in given.endpoints]
-    # The default address may belong to a stopped node of the local cluster in the working directory.
-    others: list[Node] = []
+    # The default address may belong to the local cluster in the working directory.
+    addresses = [(access.host, access.port)]
     with contextlib.suppress(Refused):
-        others = ClusterDirectory.find(None).substitutes_for(access.host, access.port)
-    return [access, *(access.for_node(node.host, node.port) for node in others)]
+        addresses = ClusterDirectory.find(None).endpoints_for(access.host, access.port)
+    return [access.for_node(*each) for each in addresses]
 
 
 def access_from(options: argparse.Namespace) -> Access:

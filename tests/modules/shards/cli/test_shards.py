@@ -25,7 +25,7 @@ from ironkv.cli.local.directory import ClusterDirectory
 from ironkv.modules.shards.cli import shard_changes
 from ironkv.modules.shards.cli.shard_check import CheckReport
 from ironkv.testing import Cluster, Sections, Server, ShardedCluster
-from tests.cli.ports import port_for_a_cluster
+from tests.cli.ports import port_for_a_cluster, ports_from
 from tests.proxy_process import running_proxy
 
 PASSWORD = "a long password of this test"
@@ -407,7 +407,7 @@ def test_a_local_cluster_gives_up_its_shards(ctl: Ctl, tmp_path: Path) -> None:
         assert document(ctl("cluster", "stop", "proxy", *at, "--json")) == {"stopped": ["proxy"]}
         status, out, _ = ctl("cluster", "status", *at)
         assert (status, "the proxy is not up" in out) == (1, True)
-        assert f"with any client: redis-cli -p {port}" in ctl("cluster", "start", "proxy", *at)[1]
+        assert f"the cluster is up: redis-cli -p {port}" in ctl("cluster", "start", "proxy", *at)[1]
         taken = ClusterDirectory(tmp_path).open().nodes[0].port
         assert "which the proxy needs, is taken" in ctl("cluster", "start", *at, "--proxy-port", taken)[2]
         assert port_is_free("127.0.0.1", port)
@@ -418,23 +418,10 @@ def test_a_local_cluster_gives_up_its_shards(ctl: Ctl, tmp_path: Path) -> None:
         gc.collect()
 
 
-@pytest.mark.system
-def test_only_new_shards_get_a_proxy_without_being_asked(tmp_path: Path) -> None:
-    port = port_for_a_cluster()
-    plain = ClusterDirectory(tmp_path / "plain")
-    plain.create(port, 1)
-    assert plain.proxy(plain.open()) is None
-    sharded = ClusterDirectory(tmp_path / "sharded")
-    sharded.create(port, 1, shards=2)
-    proxy = sharded.proxy(sharded.open())
-    assert proxy is not None
-    assert proxy.port >= port + 1000
-
-
 @pytest.mark.smoke
 def test_local_shards_prefer_leaders_at_different_positions(tmp_path: Path) -> None:
     directory = ClusterDirectory(tmp_path)
-    directory.create(port_for_a_cluster(), 3, shards=2)
+    directory.create(ports_from(port_for_a_cluster(), 6), shards=2)
     directory.add_shard("shard3")
     nodes = directory.shards(directory.open())
     preferred = {
