@@ -18,7 +18,7 @@ from typing import Final
 from ironkv.admin.client import shard_status
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
-from ironkv.admin.client.connection import Client, ErrorReply, info
+from ironkv.admin.client.connection import Client, ErrorReply, info, maps
 from ironkv.admin.client.shard_status import ShardingStatus
 from ironkv.cli import arguments, output
 from ironkv.cli.advice import with_connection
@@ -153,9 +153,14 @@ def check_new(first: ClusterClient, new: ClusterClient) -> None:
 
 
 def _is_at(shard: shard_status.ShardInfo | None, cluster: ClusterClient) -> bool:
-    """Return whether the leader of a cluster has the address of a node of this shard."""
-    address = (cluster.access.host, cluster.access.port)
-    return shard is not None and any((each.host, each.port) == address for each in shard.members)
+    """Return whether a member of a cluster has the address of a node of this shard.
+
+    The address that the user has given would not do, because it may be that of a proxy.
+    """
+    if shard is None:
+        return False
+    addresses = {(each["host"], each["port"]) for each in maps(cluster.call("RAFT", "MEMBERS"))}
+    return any((each.host, each.port) in addresses for each in shard.members)
 
 
 def _require(cluster: ClusterClient, steps: Sequence[str]) -> None:

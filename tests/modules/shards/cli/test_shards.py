@@ -376,6 +376,8 @@ def test_a_local_cluster_with_shards(ctl: Ctl, tmp_path: Path) -> None:
         third = ClusterDirectory(tmp_path).open()["node3"]
         for words in (("add", *at), ("add", f"127.0.0.1:{port + 2}", "-p", third.port), ("rebalance", *at)):
             assert "shard1 has lost its state" in ctl("shards", *words, "--yes")[2]
+        indirect = ("-h", "localhost", "-p", port)  # like a proxy's, this address is not in the shard map
+        assert "shard1 has lost its state" in ctl("shards", "add", third.address, *indirect, "--yes")[2]
         ClusterDirectory(tmp_path).formed_mark.unlink()
         assert "shard1 has lost its state" in ctl("cluster", "start", *at)[2]
         third.kill()  # so nothing proves the loss
