@@ -55,6 +55,9 @@ class Carried:
 
     jobs_per_s: list[float] = field(default_factory=list)
     core_percent: list[float] = field(default_factory=list)
+    """CPU time of the leader or of Redis, in percent of one core."""
+    total_percent: list[float] = field(default_factory=list)
+    """The same for all processes of the server: for IronKV, three nodes and the proxy."""
     median_ms: list[float] = field(default_factory=list)
     """Median latency of the requests of `delay()`."""
     p99_ms: list[float] = field(default_factory=list)
@@ -171,8 +174,9 @@ class _CeleryReplay:
 
 
 async def _run_rounds(replay: _CeleryReplay, server: Server, rounds: int, round_s: float) -> Carried:
-    """Measure consecutive rounds of one uninterrupted load."""
+    """Measure consecutive rounds of one uninterrupted load. The server's first process is the leader."""
     carried = Carried()
+    leader = Server(server.port, server.processes[:1])
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(replay.work()) for _ in range(PROCESSES)]
         tasks += [group.create_task(replay.produce(number)) for number in range(PROCESSES)]
@@ -181,12 +185,14 @@ async def _run_rounds(replay: _CeleryReplay, server: Server, rounds: int, round_
             replay.completed = 0
             replay.delays_s = []
             began = time.monotonic()
+            leader_began_us = leader.cpu_us()
             began_us = server.cpu_us()
             await asyncio.sleep(round_s)
             took_s = time.monotonic() - began
             delays_s = sorted(replay.delays_s) or [took_s]  # then every producer has waited all that time
             carried.jobs_per_s.append(replay.completed / took_s)
-            carried.core_percent.append((server.cpu_us() - began_us) / took_s / 10_000)
+            carried.core_percent.append((leader.cpu_us() - leader_began_us) / took_s / 10_000)
+            carried.total_percent.append((server.cpu_us() - began_us) / took_s / 10_000)
             carried.median_ms.append(1000 * median(delays_s))
             carried.p99_ms.append(1000 * delays_s[len(delays_s) * 99 // 100])
         for task in tasks:
@@ -201,18 +207,25 @@ def _offer(server: Server, kind: str, offered: int, rounds: int, round_s: float)
     return asyncio.run(_run_rounds(replay, server, rounds, round_s))
 
 
+def _leader_first(cluster: Cluster) -> Server:
+    """Return the proxy's port, with the processes of the leader, the followers and the proxy."""
+    proxy = cluster.proxy()
+    leader = cluster.wait_for_leader()
+    processes = [node.process() for node in (leader, *cluster.followers(leader))]
+    processes.append(proxy.process())
+    pids = [each.pid for each in processes if each is not None]
+    assert len(pids) == len(processes), "a node or the proxy has exited"
+    return Server(proxy.port, pids)
+
+
 def measure(parent: Path, rounds: int, round_s: float, log: Callable[[str], None]) -> Curves:
     """Offer each rate to both servers in turns, up to the first rate that IronKV does not sustain."""
     curves: Curves = {kind: [] for kind in OFFERED}
     with Cluster(3, parent=parent) as cluster, redis(parent, *FSYNC_ALWAYS) as process:
-        port = cluster.proxy().port
         other = Server(process.port(), [process.process])
         for kind, steps in curves.items():
             for offered in OFFERED[kind]:
-                process_of_leader = cluster.wait_for_leader().process()
-                assert process_of_leader is not None
-                leader = Server(port, [process_of_leader.pid])
-                own = _offer(leader, kind, offered, rounds, round_s)
+                own = _offer(_leader_first(cluster), kind, offered, rounds, round_s)
                 theirs = _offer(other, kind, offered, rounds, REDIS_TIME_SHARE * round_s)
                 steps.append(RateStep(offered, own, theirs))
                 log(f"{kind}: {fmean(own.jobs_per_s):.0f} of {offered} jobs a second")
@@ -229,19 +242,24 @@ def highest(steps: list[RateStep]) -> RateStep:
 def answers(curves: Curves, show: Callable[[list[float], int], str]) -> tuple[list[str], list[list[str]]]:
     """Return the heads and the rows of the table. `show` formats the rounds, with a number of digits."""
 
-    def cells(carried: Carried) -> list[str]:
+    def cells(carried: Carried, *percents: list[float]) -> list[str]:
         return [
             f"{fmean(carried.jobs_per_s):,.0f}",
-            f"{show(carried.core_percent, 0)} %",
+            *(f"{show(each, 0)} %" for each in percents),
             f"{median(carried.median_ms):.1f} / {median(carried.p99_ms):.0f} ms",
         ]
 
     heads = [
-        "Celery's tasks", "offered jobs/s", "IronKV: jobs/s", "leader's core", "`delay()`, median / p99",
-        "Redis: jobs/s", "Redis's core", "`delay()`, median / p99",
+        "Celery's tasks", "offered jobs/s", "IronKV: jobs/s", "leader's core", "all four processes",
+        "`delay()`, median / p99", "Redis: jobs/s", "Redis's core", "`delay()`, median / p99",
     ]  # fmt: skip
     return heads, [
-        [kind, f"{step.offered:,}", *cells(step.ironkv), *cells(step.redis)]
+        [
+            kind,
+            f"{step.offered:,}",
+            *cells(step.ironkv, step.ironkv.core_percent, step.ironkv.total_percent),
+            *cells(step.redis, step.redis.core_percent),
+        ]
         for kind, steps in curves.items()
         for step in steps
     ]

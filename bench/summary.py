@@ -24,7 +24,6 @@ from bench import (
     proxy_connections,
     ways,
 )
-from bench.faults.outcomes import IRONKV, REDIS, Fault
 from bench.machine import ROOT
 from bench.report import Report
 from bench.servers import redis_version
@@ -189,13 +188,15 @@ def _capacity(report: Report) -> str:
     steps = [job_rates.highest(report.rates[kind]) for kind in kinds]
     rates = [f"{min(step.offered, fmean(step.ironkv.jobs_per_s)):,.0f}" for step in steps]
     own = _range((median(step.ironkv.core_percent) for step in steps), 0)
+    total = _range((median(step.ironkv.total_percent) for step in steps), 0)
     other = _range((median(step.redis.core_percent) for step in steps), 0)
     typical = _range((median(step.ironkv.median_ms) for step in steps), 0)
     worst = max(median(step.ironkv.p99_ms) for step in steps)
     return (
         f"**Three nodes and a proxy on {report.machine.cores} shared cores sustained {rates[0]} Celery jobs "
-        f"a second, or {rates[1]} with results.**\nThe leader used {own} % of a core, where Redis used "
-        f"{other} %. A `delay()` took {typical} ms, and 99 % took at most {worst:.0f} ms."
+        f"a second, or {rates[1]} with results.**\nThe leader used {own} % of a core, and all four "
+        f"processes together {total} %, where Redis used {other} %. "
+        f"A `delay()` took {typical} ms, and 99 % took at most {worst:.0f} ms."
     )
 
 
@@ -260,11 +261,7 @@ def _recommended(report: Report) -> str:
 
 def readme_rows(report: Report) -> dict[str, list[str]]:
     """Return the cells for IronKV and Redis by label, for each row whose figures the report has."""
-    rows = {}
-    if report.faults is not None:
-        for fault in (Fault.CUT, Fault.KILL, Fault.POWER_OFF, Fault.KILL_ALL):
-            rows[fault.value] = [report.faults.summary(fault, setup, _range) for setup in (IRONKV, REDIS)]
-    rows |= _headline_rows(report)
+    rows = _headline_rows(report)
     if report.memory:
         rows[f"memory for a {MEMORY_ROW}"] = [f"{size:,.0f} bytes" for size in report.memory[MEMORY_ROW]]
     return rows

@@ -102,7 +102,7 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     )
     report.faults.rounds[Fault.CUT, REDIS] = [Outcome(2_000, 1_500, 0, 4, 0.1), Outcome(900, 800, 1, 4, 0.2)]
     report.jobs = {"RQ, one worker": job_queues.JobCosts([12.0, 13.0], [2.6, 2.6], [16, 16])}
-    carried = job_rates.Carried([100, 100], [50, 60], [4, 4], [20, 20])
+    carried = job_rates.Carried([100, 100], [50, 60], [120, 130], [4, 4], [20, 20])
     steps = [job_rates.RateStep(offered, carried, carried) for offered in (50, 100, 200)]
     report.rates = {job_rates.WITHOUT_RESULTS: steps, job_rates.WITH_RESULTS: steps[:1]}
     rounds = {proxy_connections.PLAIN: [proxy_connections.Sample(0.5, 0.6, 1.5)]}
@@ -120,13 +120,14 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     assert "| SET, 50 clients | 900 to 1,200 requests/s | 5,000 requests/s |" in pages[0]
     assert "shared 2 cores of a processor. " in pages[0]
     assert "costs the leader 8 times as much" in pages[1]
-    assert "| 0.3 s pause | **800 to 1,500 writes lost**, 0 to 1 doubled, 0.1 to 0.2 s pause |" in pages[0]
-    labels = [line.split(" | ")[0][2:] for line in pages[0].splitlines() if line.startswith("|")]
+    assert "The leader used 55 % of a core, and all four processes together 125 %" in pages[0]
+    _, _, costs_in_readme = pages[0].partition("\n## What it costs\n")
+    labels = [line.split(" | ")[0][2:] for line in costs_in_readme.splitlines() if line.startswith("|")]
     assert labels[2:] == [*summary.readme_rows(report)]
     assert "| primary cut off | Redis | 800 to 1,500 | 0 to 1 | 4 | 0.1 to 0.2 s |" in pages[2]
     assert "| RQ, one worker | 12.0 to 13.0 ms | 2.60 ms | 16.0 |" in pages[1]
     assert "sustained 100 Celery jobs a second, or 50 with results.**" in pages[0]
-    assert "| without results | 200 | 100 | 50 to 60 % | 4.0 / 20 ms |" in pages[1]
+    assert "| without results | 200 | 100 | 50 to 60 % | 120 to 130 % | 4.0 / 20 ms |" in pages[1]
     assert "| through the proxy | 0.5 ms | 0.6 ms | 1.5 s |" in pages[1]
     assert pages[1].count("| set of 300 integers |") == 1
     assert "| 94 kB | 8.0 ms | 0.6 ms | 2.0 ms |" in pages[3]

@@ -99,14 +99,6 @@ class Results:
         ]
         return ["fault", "setup", "lost", "doubled", "errors", "longest pause"], rows
 
-    def summary(self, fault: Fault, setup: Setup, describe: Describe) -> str:
-        """Return the lost and the doubled writes, if any, and the longest pause."""
-        lost, doubled, _, pause = self._figures(fault, setup, describe)
-        harm = [f"**{lost} writes lost**"] if lost != "0" else []
-        if doubled != "0":
-            harm.append(f"{doubled} doubled")
-        return ", ".join([*harm, f"{pause} pause"])
-
     def failures(self) -> list[str]:
         """Return a sentence for each trial in which IronKV has lost a write, or has doubled one by itself.
 
