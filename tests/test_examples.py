@@ -137,7 +137,8 @@ class Terminal:
     def follow_page(self, page: str, port: int) -> None:
         """Run the examples of a page, with a cluster whose ports begin at `port`."""
         if page == "README.md":
-            self.follow(recording.prepare_checkout(self.folder, port))
+            readme = recording.prepare_checkout(self.folder, port)
+            self.follow(f"```bash\n{recording.START}\n```\n{readme}")
         else:
             self.follow(with_ports_from(port, (ROOT / page).read_text()))
 
@@ -198,17 +199,6 @@ def test_examples_work_in_a_readers_order_on_one_cluster(with_packages: bool, tm
         for page in GUIDES:
             text = re.sub("(?m)^    ", "", (ROOT / page).read_text())  # blocks within a numbered list
             terminal.follow(text.replace("redis-cli ", f"redis-cli -p {port + PROXY_ABOVE} "))
-
-
-@pytest.mark.system
-def test_python_example_of_the_readme_takes_its_job(tmp_path: Path) -> None:
-    readme = with_ports_from(port_for_a_cluster(), (ROOT / "README.md").read_text())
-    section = readme.partition("\n## Use it from Python\n")[2].partition("\n## ")[0]
-    (start,) = re.findall(r"(?m)^ironkv .*", section)
-    with contextlib.closing(Terminal(tmp_path)) as terminal:
-        terminal.follow(
-            f"{section}\n```console\n$ {start}\n$ python jobs.py\n(b'jobs', b'send the invoice')\n```"
-        )
 
 
 def test_recording_shows_the_commands_of_the_readme() -> None:

@@ -29,6 +29,8 @@ MARK: Final = "<!-- not run here: tools/docs/recording.py "
 """Beginning of the comment in front of the block that is recorded."""
 FIRST_PORT: Final = 6379
 """First port of the cluster that the files in config/ describe. Its proxy has 6385 and 6386."""
+START: Final = "ironkv cluster start"
+"""What the README's `./start_cluster.sh start` runs once it has installed IronKV."""
 PROMPT: Final = "$ "
 KILLED: Final = "killed the leader"
 """Line that the README's command prints when it has sent the signal."""
@@ -101,7 +103,7 @@ def record(readme: str, folder: Path, programs: Path) -> list[Line]:
 
     preparation, recorded, cleanup = split_commands(readme)
     try:
-        run_unseen(preparation)
+        run_unseen([START, *preparation])
         lines = [*_run_in_terminal(recorded, folder, environment)]
     finally:
         run_unseen(cleanup)
