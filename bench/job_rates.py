@@ -212,10 +212,9 @@ def _leader_first(cluster: Cluster) -> Server:
     proxy = cluster.proxy()
     leader = cluster.wait_for_leader()
     processes = [node.process() for node in (leader, *cluster.followers(leader))]
-    processes.append(proxy.process())
     pids = [each.pid for each in processes if each is not None]
-    assert len(pids) == len(processes), "a node or the proxy has exited"
-    return Server(proxy.port, pids)
+    assert len(pids) == len(processes), "a node has exited"
+    return Server(proxy.port, [*pids, proxy.child.pid])
 
 
 def measure(parent: Path, rounds: int, round_s: float, log: Callable[[str], None]) -> Curves:
