@@ -23,7 +23,7 @@ MEANINGS: Final = {
     NO_INPUT: "a file or a data directory does not exist",
     UNAVAILABLE: "a node does not answer, or a port or a directory is in use",
     FATAL_ERROR: "a file is damaged or has an unsupported format, or a node can no longer trust its data",
-    TEMPORARY_FAILURE: "a node has failed an internal consistency check, and should be restarted",
+    TEMPORARY_FAILURE: "a node or a proxy has had an internal error, and should be restarted",
     NO_PERMISSION: "a password is missing or wrong, or permission to access a file was denied",
     INTERRUPTED: "interrupted by Ctrl-C",
 }

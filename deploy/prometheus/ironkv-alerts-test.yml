@@ -20,6 +20,23 @@ tests:
               summary: "Health check reports an error: nodes in s2 (n3)"
               description: "Run `ironkv doctor` or open the console to see the problem and its remedy."
 
+  - name: an internal error fires one alert, which names the node, the exception and the remedy
+    interval: 10s
+    input_series:
+      - {series: 'ironkv_findings{job="ironkv", instance="a", level="error", subject="internal error", node="n2", exception="Budget._renew (KeyError)"}', values: "1x10"}
+      - {series: 'ironkv_findings{job="ironkv", instance="b", level="error", subject="internal error", node="n2", exception="Budget._renew (KeyError)"}', values: "1x10"}
+    alert_rule_test:
+      - {eval_time: 40s, alertname: IronKVClusterError, exp_alerts: []}
+      - eval_time: 40s
+        alertname: IronKVRestartNeeded
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ironkv, subject: internal error, node: n2, exception: Budget._renew (KeyError)}
+            exp_annotations:
+              summary: n2 needs a restart after an internal error in Budget._renew (KeyError)
+              description: >-
+                No data is affected, but a part of this node or proxy may have stopped. Restart it, and report the traceback in
+                its log as a bug. Restart several nodes one at a time.
+
   - name: a warning fires after five minutes, and advice never does
     interval: 10s
     input_series:

@@ -7,12 +7,21 @@ groups:
   - name: ironkv
     rules:
       - alert: IronKVClusterError
-        expr: max by (job, subject, shard, node) (ironkv_findings{level="error"}) > 0
+        expr: max by (job, subject, shard, node) (ironkv_findings{level="error", subject!="internal error"}) > 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "Health check reports an error: {{ $labels.subject }}{{ with $labels.shard }} in {{ . }}{{ end }}{{ with $labels.node }} ({{ . }}){{ end }}"
           description: "Run `ironkv doctor` or open the console to see the problem and its remedy."
+      - alert: IronKVRestartNeeded
+        expr: max by (job, subject, shard, node, exception) (ironkv_findings{level="error", subject="internal error"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node }}{{ with $labels.shard }} in {{ . }}{{ end }} needs a restart after an internal error in {{ $labels.exception }}"
+          description: >-
+            No data is affected, but a part of this node or proxy may have stopped. Restart it, and report the traceback in
+            its log as a bug. Restart several nodes one at a time.
       - alert: IronKVClusterWarning
         expr: max by (job, subject, shard, node) (ironkv_findings{level="warning", subject!="cpu"}) > 0
         for: 5m

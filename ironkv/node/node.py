@@ -30,6 +30,7 @@ from ironkv.server.console_client import ConsoleClient
 from ironkv.server.listener import Listener
 from ironkv.server.server import Server
 from ironkv.server.statistics import Statistics
+from ironkv.system.internal_errors import reporting_uncaught_errors
 from ironkv.system.listening import naming_port
 from ironkv.system.systemd import sd_notify
 
@@ -110,9 +111,10 @@ class Node:
             asyncio.get_running_loop().add_signal_handler(number, self.stop)
         self._stall_watch.start()
         try:
-            await self._start()
-            await self._stopping.wait()
-            await self._hand_over()
+            with reporting_uncaught_errors(self.group.scheduler.report):
+                await self._start()
+                await self._stopping.wait()
+                await self._hand_over()
         finally:
             self._stall_watch.stop()
             await self._stop()

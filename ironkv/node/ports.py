@@ -15,6 +15,7 @@ from ironkv.replication.peers.secret import SECRET_MIN
 from ironkv.server.listener import Listener
 from ironkv.system import tls
 from ironkv.system.certificates import Certificates
+from ironkv.system.internal_errors import start_task
 from ironkv.system.listening import listen_unix, open_port, remove_unix
 
 if TYPE_CHECKING:
@@ -213,7 +214,7 @@ class NodePorts:
         def install() -> None:
             if self.http is not None and of_http is not None and of_http_peers is not None:
                 self.http.renew(of_http, of_http_peers)
-            task = asyncio.get_running_loop().create_task(self._renew(client, accepting, dialling))
+            task = start_task(self._renew(client, accepting, dialling))
             self._renewing.add(task)
             task.add_done_callback(self._renewing.discard)
 

@@ -18,8 +18,7 @@ Reading order
 
 The other files at the top connect these components. `wiring` passes the driver's calls to them, and
 `peer_events` the messages from other nodes. `raft_core` builds the Raft core from the recovered state.
-`scheduler` and `cron` run timers and threads, `nonfatal_failures` records background work that has failed,
-and `stats` has the counters for INFO.
+`scheduler` and `cron` run timers and threads, and `stats` has the counters for INFO.
 
 Any subpackage may import the files at the top. The subpackages import each other in one direction only, and
 each `__init__.py` says which ones it may import. `tests/test_layers.py` checks that.

@@ -1,7 +1,8 @@
 """Cron: runs Raft's timer and the periodic jobs of a node, like `serverCron` in Redis.
 
 One timer of the event loop drives both. Each firing is a *turn*, which first lets Raft send heartbeats or
-start an election, and then runs the jobs that are due.
+start an election, and then runs the jobs that are due. The timer is guarded work, because a node without it
+would take no part in Raft. Each job is contained work (`replication.scheduler`).
 """
 
 from __future__ import annotations
@@ -43,8 +44,8 @@ class Cron:
         """Seconds between the last two turns, without a pause of the event loop."""
         self._pause_min_ms = pause_min_ms
         self._due_s = 0.0
-        self._wait_s = 0.05
-        """Seconds from this turn to the next one."""
+        self._wait_ms = 50.0
+        """Milliseconds from this turn to the next one."""
         self._jobs: list[tuple[float, Callable[[], None]]] = []
         self._jobs_due_s: list[float] = []
 
@@ -60,7 +61,7 @@ class Cron:
     def start(self) -> None:
         self.now_s = clock.boot_s()
         self._due_s = self.now_s
-        self._timer()
+        self._scheduler.guard(self._timer)
 
     def _timer(self) -> None:
         """Run the next turn. If the timer is late, first let the event loop read the sockets.
@@ -69,25 +70,24 @@ class Cron:
         an election although the leader's heartbeats are already waiting in its socket.
         """
         if clock.boot_s() - self._due_s > LATE_S:
-            # The second call_soon runs after the event loop has polled the sockets.
-            self._scheduler.call_soon(lambda: self._scheduler.call_soon(self._turn))
+            # The second callback runs after the event loop has polled the sockets.
+            self._scheduler.run_soon(lambda: self._scheduler.run_soon(self._turn))
         else:
             self._turn()
 
     def _turn(self) -> None:
         now_s = clock.boot_s()
         # Measure here, not in `_timer`: reading what has arrived may take long, for example a large command.
-        self._scheduler.guard(self._run_due, now_s, max(now_s - self._due_s, 0.0))
-        self._due_s = now_s + self._wait_s  # the time that this turn takes counts as a pause, too
-        self._scheduler.call_later(self._wait_s, self._timer)
+        self._run_due(now_s, max(now_s - self._due_s, 0.0))
+        self._due_s = now_s + self._wait_ms / 1000.0  # the time that this turn takes counts as a pause, too
+        self._scheduler.run_later(self._wait_ms, self._timer)
 
     def _run_due(self, now_s: float, delay_s: float) -> None:
         pause_s = delay_s if 1000 * delay_s > self._pause_min_ms else 0.0
         self.elapsed_s = now_s - self.now_s - pause_s
         self.now_s = now_s
         self.delay_s = delay_s
-        wait_ms = self._run_raft_timer(1000 * pause_s)
-        self._wait_s = wait_ms / 1000.0
+        self._wait_ms = self._run_raft_timer(1000 * pause_s)
         due_s = self._jobs_due_s
         for number, (interval_s, job) in enumerate(self._jobs):
             if now_s >= due_s[number]:

@@ -3,9 +3,9 @@
 There are two kinds of work (docs/decisions/0026-faults-of-a-node.md):
 
     guarded     Work that applies entries, drives the Raft core or writes to the disk. After an exception, the
-                replicated state may be inconsistent, so the process exits.
-    contained   All other work, which can only change the replicated state by submitting writes to the log. An
-                exception is logged and shown in INFO (`nonfatal_failures`), and the node continues.
+                state in memory may be inconsistent, so the process exits, and its supervisor restarts it.
+    contained   All other work, which can only change the replicated state by submitting writes to the log.
+                After an exception, the node keeps serving, and asks for a restart (`system.internal_errors`).
 
 Only the package `replication` runs guarded work. A `FatalError` makes the process exit in both cases.
 """
@@ -18,14 +18,13 @@ import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from functools import partial
 from typing import Any, NoReturn, TypeVar
 
 from ironkv import exit_status
-from ironkv.errors import FatalError, InvariantViolation
-from ironkv.replication.nonfatal_failures import NonfatalFailures
+from ironkv.errors import FatalError, FatalInternalError
 from ironkv.storage.io_thread import IoThread
 from ironkv.system import clock
+from ironkv.system.internal_errors import InternalErrors
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -41,7 +40,7 @@ class Scheduler:
         self._script_thread: IoThread
         """Thread for long scripts. It always exists, because a new one cannot always be started."""
         self._closed = False
-        self.nonfatal_failures = NonfatalFailures()
+        self.internal_errors = InternalErrors()
 
     def start(self) -> None:
         """Use the running event loop."""
@@ -60,8 +59,8 @@ class Scheduler:
         return clock.wall_ms()
 
     def call_soon(self, work: Callable[[], None]) -> None:
-        """Run short work in the next iteration of the event loop. The event loop logs its exceptions."""
-        self._loop.call_soon(work)
+        """Run contained work in the next iteration of the event loop."""
+        self._loop.call_soon(self.contain, work)
 
     def call_later(self, delay_s: float, work: Callable[[], None]) -> asyncio.TimerHandle:
         """Run contained work on the event loop after `delay_s`."""
@@ -71,9 +70,13 @@ class Scheduler:
         """Run contained work on the event loop soon. Safe to call from any thread."""
         self._loop.call_soon_threadsafe(self.contain, work, *arguments)
 
+    def run_soon(self, work: Callable[[], None]) -> None:
+        """Run guarded work in the next iteration of the event loop."""
+        self._loop.call_soon(self.guard, work)
+
     def run_later(self, delay_ms: float, work: Callable[[], None]) -> None:
         """Run guarded work on the event loop after `delay_ms`."""
-        self._loop.call_later(delay_ms / 1000.0, lambda: self.guard(work))
+        self._loop.call_later(delay_ms / 1000.0, self.guard, work)
 
     def run_from_thread(self, work: Callable[..., None], *arguments: Any) -> None:
         """Run guarded work on the event loop soon. Safe to call from any thread."""
@@ -93,7 +96,14 @@ class Scheduler:
             result = work()
             self.run_from_thread(lambda: done(result))
 
-        self._script_thread.do(run, lambda error: None)
+        def fail(error: BaseException) -> NoReturn:
+            raise error
+
+        def end(error: BaseException | None) -> None:
+            if error is not None:  # without a result, the node would never apply another entry
+                self.run_from_thread(fail, error)
+
+        self._script_thread.do(run, end)
 
     def run_on_loop(self, work: Callable[[], T]) -> T:
         """Run `work` on the event loop from any thread. Return its result, or raise its exception."""
@@ -119,10 +129,13 @@ class Scheduler:
         except FatalError as fault:
             self.fail(fault)
         except Exception as error:
-            log.exception("internal error")
-            self.fail(
-                FatalError(f"an internal error may have left this node's state inconsistent: {error!r}")
+            crash = FatalInternalError(
+                f"internal error: {error!r}. The node exits, because its state in memory may be "
+                "inconsistent. Its data directory is intact. Start the node again, and report this as a bug, "
+                "with the node's log"
             )
+            crash.__cause__ = error
+            self.fail(crash)
 
     def contain(self, work: Callable[..., None], *arguments: Any) -> None:
         """Run work that cannot damage the replicated state. Report an exception, and keep running."""
@@ -137,20 +150,17 @@ class Scheduler:
         """Record that the function `work` has raised an exception. A FatalError still causes an exit."""
         if isinstance(error, FatalError):
             self.fail(error)
-        while isinstance(work, partial):
-            work = work.func
-        name = getattr(work, "__qualname__", type(work).__name__)
-        self.nonfatal_failures.add(name.partition(".<locals>")[0], error)
+        self.internal_errors.add(work, error)
 
     def fail(self, fault: FatalError) -> NoReturn:
-        """Log the error, and exit immediately: with status 75 for an InvariantViolation, and otherwise 70.
+        """Log the error, and exit immediately: with status 75 for a FatalInternalError, and otherwise 70.
 
         There is no graceful shutdown, because the node must not send any vote, acknowledgement, reply or
         heartbeat after a fatal error.
         """
-        if isinstance(fault, InvariantViolation):
+        if isinstance(fault, FatalInternalError):
             log.critical("%s", fault, exc_info=fault)
-            status = exit_status.TEMPORARY_FAILURE  # a restart rebuilds the bookkeeping from the disk
+            status = exit_status.TEMPORARY_FAILURE
         else:
             log.critical("%s", fault)
             status = exit_status.FATAL_ERROR

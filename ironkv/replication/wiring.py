@@ -11,6 +11,7 @@ from ironkv.raft.configuration import Address
 from ironkv.raft.messages import Entry, Persist, Role
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.keyspace.observers import Cause
+from ironkv.storage.journal_writer import fatal_error_for
 from ironkv.system import clock
 
 if TYPE_CHECKING:
@@ -125,7 +126,7 @@ class Wiring:
     def on_persisted(self, persist: Persist, error: BaseException | None) -> None:
         """Continue after a journal write. Raises FatalError if it failed."""
         if error is not None:
-            raise error if isinstance(error, FatalError) else FatalError(f"the journal failed: {error!r}")
+            raise fatal_error_for(error, "writing to")
         self._has_written()
         self._group.driver.persisted(persist.mark)
 

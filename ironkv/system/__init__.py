@@ -10,6 +10,7 @@ These modules know nothing about Raft or Redis, and can be read in any order:
 - `open_files`: reserves file descriptors for Raft and the disk, so that clients cannot use them up.
 - `resolver`: resolves host names and connects to them, even while DNS is slow or down.
 - `failures`: remembers why lookups and connections failed, for the log and the health checks.
+- `internal_errors`: records unexpected exceptions, after which a process asks for a restart.
 - `tls`: TLS contexts and listening ports. `http_port` serves HTTP on them, with limits for strangers.
 - `certificates`, `x509`: reload certificates that have changed, and read their expiry dates.
 - `listening`: opens TCP ports and Unix sockets. `keepalive` sets TCP keepalive.

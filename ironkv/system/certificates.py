@@ -132,8 +132,9 @@ class Certificates:
                 self._check_began_s = clock.boot_s()
                 try:
                     self.check(run_in_loop)
-                except Exception:  # such as MemoryError; without this thread, the certificate would expire
-                    log.exception("cannot check the TLS files")
+                except Exception as error:  # without this thread, the certificate would expire
+                    failure = {"message": "cannot check the TLS files", "exception": error}
+                    run_in_loop(partial(loop.call_exception_handler, failure))
                 self._check_began_s = None
 
         threading.Thread(target=run, name="certificates", daemon=True).start()

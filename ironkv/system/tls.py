@@ -25,6 +25,7 @@ from weakref import WeakSet
 from ironkv.errors import IronKVError
 from ironkv.system import heap
 from ironkv.system.failures import HANDSHAKES, FailureLog, reason_of
+from ironkv.system.internal_errors import start_task
 from ironkv.system.open_files import descriptor_ceiling
 
 log = logging.getLogger(__name__)
@@ -341,9 +342,9 @@ class _Acceptor:
             if sock.fileno() >= ceiling:
                 self._reject(sock)
             elif self._context is None:
-                self._loop.create_task(self._connect(sock))
+                start_task(self._connect(sock))
             else:
-                self._loop.create_task(self._greet(sock, address[0]))
+                start_task(self._greet(sock, address[0]))
 
     def _reject(self, sock: socket.socket) -> None:
         """Close a connection immediately. If possible, abort a handshake so that the next one fits."""

@@ -12,7 +12,9 @@ from typing import Any, NamedTuple
 
 from prometheus_client.parser import text_string_to_metric_families
 
+from ironkv.admin.diagnosis.findings import INTERNAL_ERROR
 from ironkv.cli.__main__ import main
+from ironkv.exit_status import FAILED, TEMPORARY_FAILURE
 from ironkv.testing import Node, wait_for
 from tests.node.http.conftest import TOKEN, get
 from tests.node.http.test_prometheus import RULES
@@ -53,6 +55,7 @@ def wait_until_healthy(node: Node) -> None:
 def assert_all_report(problem: Problem, said: str, node: Node, directory: Path) -> None:
     """Check that all observers report a problem when they ask `node`. Its text must contain `said`."""
     is_error = problem.level == "error"
+    failure = TEMPORARY_FAILURE if problem.subject == INTERNAL_ERROR else FAILED
 
     def doctor_reports() -> bool:
         status, findings = tool("doctor", node)
@@ -61,7 +64,7 @@ def assert_all_report(problem: Problem, said: str, node: Node, directory: Path) 
     def status_reports() -> bool:
         status, document = tool("status", node)
         if is_error:
-            return status == 1 and any(said in each for each in document["problems"])
+            return status == failure and any(said in each for each in document["problems"])
         return any(said in each for each in document["warnings"])
 
     def console_reports() -> bool:

@@ -22,6 +22,7 @@ from ironkv.admin.local.cluster import Sections
 from ironkv.cli.__main__ import main
 from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
 from tests.cluster.conftest import CALM
+from tests.cluster.planted_exceptions import PlantedExceptions, pid_of
 from tests.guides.deployment import restart
 from tests.health.observers import Problem, console, texts_of, tool, wait_until_healthy
 from tests.modules.archive.test_absent_nodes import wait_until_uploaded
@@ -88,6 +89,34 @@ def damaged_journal(directory: Path) -> Iterator[Node]:
         victim.start()
         wait_until_healthy(other)
         assert call(victim, "GET", "a") == b"1"
+
+
+@sick("error", "internal error", "an internal error in Eviction.check (ZeroDivisionError)", quick=True)
+def exception_on_two_nodes(directory: Path) -> Iterator[Node]:
+    planted = PlantedExceptions(directory, "ironkv.features.memory.eviction.Eviction.check")
+    with Cluster(parent=directory, settings=SETTINGS, environment=planted.environment) as cluster:
+        wait_until_healthy(cluster.nodes[0])
+        healthy_node, *victims = cluster.nodes
+        for victim in victims:
+            planted.raise_once("check", pid_of(victim))
+        yield healthy_node
+        for victim in victims:
+            wait_for(lambda: tool("status", healthy_node)[0] == 75, "a restart is safe", pause=0.2)
+            victim.stop()
+            assert tool("status", healthy_node)[0] == 1
+            victim.start()
+        wait_until_healthy(healthy_node)
+
+
+@sick("error", "internal error", "Restart that proxy", quick=True)
+def exception_in_a_proxy(directory: Path) -> Iterator[Node]:
+    planted = PlantedExceptions(directory, "ironkv.proxy.core.ProxyCore._notice_outages")
+    with Cluster(parent=directory, settings=SETTINGS, environment=planted.environment) as cluster:
+        proxy = cluster.proxy()
+        planted.raise_once("_notice_outages", proxy.child.pid)
+        yield cluster.nodes[0]
+        proxy.child.terminate()
+        wait_until_healthy(cluster.nodes[0])
 
 
 @sick("warning", "corruption", "has repaired it", quick=True)

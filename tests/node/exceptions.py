@@ -32,7 +32,7 @@ class PlantedMemoryError(Planted, MemoryError):
 
 
 class Unexpected(BaseException):
-    """Exception that a node has reported as an obstacle. A BaseException, so that the node passes it on."""
+    """Internal error of a node that no test has planted. A BaseException, so that the node passes it on."""
 
 
 def never_fails(work: object, error: Exception) -> None:

@@ -132,8 +132,8 @@ class OpenNode(Node):
         self.stats = group.stats
         self.peer_events = group.peer_events
         self.address_book = group.address_book
-        self._add_obstacle = self.scheduler.nonfatal_failures.add
-        self.scheduler.nonfatal_failures.add = self._check_obstacle  # type: ignore[method-assign]
+        self._add_internal_error = self.scheduler.internal_errors.add
+        self.scheduler.internal_errors.add = self._check_internal_error  # type: ignore[method-assign]
         for part, names in (
             (self.links, ("send", "send_snapshot_part", "send_frame", "forward", "publish")),
             (self.links, ("online", "is_busy", "reconnect_as")),
@@ -144,11 +144,11 @@ class OpenNode(Node):
                 if hasattr(self, name):
                     setattr(part, name, getattr(self, name))
 
-    def _check_obstacle(self, work: str, error: Exception) -> None:
+    def _check_internal_error(self, work: object, error: Exception) -> None:
         """Fail the test for an exception that it has not planted. A real node would survive, and hide it."""
         if not isinstance(error, Planted):
             raise Unexpected(f"{work} has raised {error!r}") from error
-        self._add_obstacle(work, error)
+        self._add_internal_error(work, error)
 
     @property
     def driver(self) -> Driver:

@@ -1,4 +1,4 @@
-"""An exception before a request is submitted is its reply, and one in background work is an obstacle."""
+"""An exception before a request is submitted is its reply. Any other makes the node ask for a restart."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ import ironkv
 from ironkv.errors import FatalError
 from ironkv.features.forwarding import forwarder
 from ironkv.features.memory import machine_memory
-from ironkv.replication.nonfatal_failures import CURRENT_S
 from ironkv.replication.peers import channel
 from ironkv.resp import replies
 from ironkv.state.commands.table import TABLE
@@ -126,7 +125,7 @@ def test_exception_behind_the_submission_leaves_the_true_reply(
     leader = cluster.leader()
     monkeypatch.setattr(leader.server.admission, "close_if_full", failing(Planted()))
     assert ask(leader.client(), "SUNIONSTORE k set", "ECHO behind") == [1, b"behind"]
-    assert leader.scheduler.nonfatal_failures.count == 1
+    assert leader.scheduler.internal_errors.count == 1
 
 
 def test_hook_that_names_filled_keys_cannot_keep_a_blocked_client_waiting(
@@ -222,21 +221,28 @@ def test_periodic_job_survives_an_exception_at_any_call(make_cluster: Maker) -> 
                 raising(job, lambda: Countdown(next(calls) // len(jobs), PlantedMemoryError())),
             )
     cluster.advance(2000)
-    assert leader.scheduler.nonfatal_failures.count > 20
+    assert leader.scheduler.internal_errors.count > 20
     assert not leader.faults
     assert ask(cluster.nodes["node2"].client(), "APPEND k w") == [2]
 
 
-def test_obstacle_is_shown_until_a_minute_after_its_last_failure(
+def test_an_internal_error_is_shown_until_the_restart(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader = cluster.leader()
     with monkeypatch.context() as patch:
         patch.setattr(type(leader.features.memory.eviction), "is_active", property(failing(Planted())))
         cluster.advance(300)
+    cluster.now += 86_400_000
     assert b"Eviction.check (Planted)" in leader.client().call(b"INFO", b"stats")
-    cluster.now += 1000 * CURRENT_S
-    assert b"ironkv_obstacles:\r\n" in leader.client().call(b"INFO", b"stats")
+
+
+def test_an_exception_in_a_local_command_is_an_internal_error(cluster: Cluster) -> None:
+    """Unlike a read, such a command can change the state of the node or of the connection."""
+    leader = cluster.leader()
+    leader.server.loop.handlers["ECHO"] = failing(Planted())
+    assert "internal error" in str(ask(leader.client(), "ECHO a"))
+    assert leader.scheduler.internal_errors.count == 1
 
 
 @pytest.mark.extended
@@ -262,10 +268,20 @@ def test_failure_of_apply_stops_the_node_also_below_a_command(
 
 def test_only_replication_runs_work_that_ends_the_process() -> None:
     package = Path(ironkv.__file__).parent
-    guarded = re.compile(r"scheduler\.(guard|run_later|run_from_thread|run)\b")
+    guarded = re.compile(r"scheduler\.(guard|run_soon|run_later|run_from_thread|run)\b")
     users = {
         path.relative_to(package).parts[0]
         for path in package.rglob("*.py")
         if guarded.search(path.read_text())
     }
     assert users == {"replication"}
+
+
+def test_no_task_can_hide_its_exception() -> None:
+    """Background work uses `start_task`. The tasks of these files are awaited, by requests for HTTP."""
+    package = Path(ironkv.__file__).parent
+    starts_task = re.compile(r"\b(create_task|ensure_future)\(").search
+    users = {
+        str(path.relative_to(package)) for path in package.rglob("*.py") if starts_task(path.read_text())
+    }
+    assert users == {"system/internal_errors.py", "node/http/findings.py", "node/http/server.py"}

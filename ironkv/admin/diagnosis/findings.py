@@ -12,6 +12,8 @@ CPU: Final = "cpu"
 """Subject of the findings about CPU use. The alert rule IronKVHighCPU selects it."""
 WARM_UP: Final = "warm-up"
 """Subject of the errors that say that a restart is not finished, so that no other node should stop yet."""
+INTERNAL_ERROR: Final = "internal error"
+"""Subject of the errors that ask for a restart. The alert rule IronKVRestartNeeded selects it."""
 
 
 class Level(IntEnum):
@@ -51,6 +53,8 @@ class Finding(NamedTuple):
     """Id of the node that the finding is about; empty if it is not about one node."""
     shard: str = ""
     """Name of the shard that the finding is about; empty if it is not about one shard."""
+    exception: str = ""
+    """Work and exception of an `INTERNAL_ERROR`, such as `Budget._renew (KeyError)`; otherwise empty."""
 
     @property
     def is_problem(self) -> bool:
@@ -88,6 +92,21 @@ def warning(subject: str, text: str) -> Finding:
 
 def trouble(subject: str, text: str, since: int | None = None) -> Finding:
     return Finding(Level.TROUBLE, subject, text, since)
+
+
+def restart_needed(process: str, exception: str, how: str) -> Finding:
+    """Return the error for a node or a proxy that has had an internal error (`system.internal_errors`).
+
+    `how` is the beginning of the sentence with the remedy, such as "Restart that node".
+    """
+    further = "report the traceback in its log as a bug"
+    if "MemoryError" in exception:
+        further = "give it more memory"
+    text = (
+        f"{process} needs a restart after an internal error in {exception}. No data is affected, but a part "
+        f"of the process may have stopped. {how}, and {further} (docs/guides/repair.md#an-internal-error)"
+    )
+    return Finding(Level.TROUBLE, INTERNAL_ERROR, text, exception=exception)
 
 
 def texts_at(level: Level, findings: Iterable[Finding]) -> list[str]:

@@ -6,7 +6,16 @@ from collections.abc import Iterator, Sequence
 from math import ceil
 from typing import Final
 
-from ironkv.admin.diagnosis.findings import SINCE, WARM_UP, Finding, Level, fine, trouble, warning
+from ironkv.admin.diagnosis.findings import (
+    SINCE,
+    WARM_UP,
+    Finding,
+    Level,
+    fine,
+    restart_needed,
+    trouble,
+    warning,
+)
 from ironkv.admin.diagnosis.node_status import LEADER, RECENTLY, NodeStatus, fields
 from ironkv.system.progress import progress_of
 from ironkv.system.units import duration, size
@@ -40,7 +49,8 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         else:
             checks = [
                 _membership, _founding, _replicas, _writes, _maxmemory, _storage, _progress, _followers,
-                _standby, _held_clients, _waits, _clients, _obstacles, _starts, _warm_up, _damage, _unpacking,
+                _standby, _held_clients, _waits, _clients, _internal_error, _starts, _warm_up, _damage,
+                _unpacking,
             ]  # fmt: skip
         for check in checks:
             for finding in check(node):
@@ -348,14 +358,10 @@ def _clients(node: NodeStatus) -> Iterator[Finding]:
         )
 
 
-def _obstacles(node: NodeStatus) -> Iterator[Finding]:
-    if failed := node.info.get("ironkv_obstacles"):
-        advice = "Please report the traceback in its log"
-        if "MemoryError" in failed:
-            advice = "Give the node more memory, or lower maxmemory"
-        yield warning(
-            "state", f"{node.id} is running, but had internal errors in the last minute: {failed}. {advice}"
-        )
+def _internal_error(node: NodeStatus) -> Iterator[Finding]:
+    if exception := node.info.get("ironkv_obstacles"):
+        how = "Restart that node" if node.is_alone else "Restart that node while the other nodes are up"
+        yield restart_needed(node.id, exception, how)
 
 
 def _starts(node: NodeStatus) -> Iterator[Finding]:

@@ -14,10 +14,11 @@ from rich.markup import escape
 from rich.table import Table
 from rich.text import Text
 
+from ironkv import exit_status
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.endpoints import choose_endpoint
 from ironkv.admin.client.shard_status import ONLY_SHARD, ShardInfo, count
-from ironkv.admin.diagnosis.findings import Finding, Level, texts_at, worst, worst_first
+from ironkv.admin.diagnosis.findings import INTERNAL_ERROR, Finding, Level, texts_at, worst_first
 from ironkv.admin.diagnosis.judgment import ClusterFacts, judge, notes_of
 from ironkv.admin.diagnosis.node_status import LEADER, NodeStatus, leader_of
 from ironkv.admin.diagnosis.proxy_checks import ProxyStatus, proxies_of
@@ -56,8 +57,14 @@ class ClusterView:
 
     @property
     def exit_status(self) -> int:
-        """1 if there is an error. A warning must not stop a script, because every upgrade causes one."""
-        return int(worst(self._problems) is Level.TROUBLE)
+        """0 without an error, 75 if all errors ask for a restart, and otherwise 1.
+
+        A warning must not stop a script, because every upgrade causes one.
+        """
+        subjects = {each.subject for each in self._problems if each.level is Level.TROUBLE}
+        if subjects == {INTERNAL_ERROR}:
+            return exit_status.TEMPORARY_FAILURE
+        return exit_status.FAILED if subjects else 0
 
     @property
     def _in_map(self) -> Sequence[ShardInfo]:
@@ -126,7 +133,10 @@ def _of_shard(name: str, text: str) -> str:
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.epilog = "The exit status is 1 if `ironkv doctor` would report an error, and 0 otherwise."
+    parser.epilog = (
+        "The exit status is 0 unless `ironkv doctor` would report an error. It is 75 if the only errors are "
+        "nodes or proxies that need a restart, and 1 after any other error."
+    )
     parser.add_argument(
         "--watch", nargs="?", type=arguments.seconds, const=1.0, metavar="SECONDS",
         help="refresh every SECONDS (default: 1) until Ctrl-C",
@@ -136,7 +146,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show the cluster. Return 1 if it has an error, else 0."""
+    """Show the cluster. Return `ClusterView.exit_status`."""
     if options.watch is not None:
         return _watch(options)
     view = ClusterView(read_cluster(access_from(options)), options)

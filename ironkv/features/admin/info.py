@@ -156,9 +156,9 @@ class Info(Feature):
         yield "total_forks", 0
         yield "latest_fork_usec", 0
         yield "total_error_replies", sum(statistics.errors.values())
-        failures = self.group.scheduler.nonfatal_failures
-        yield "ironkv_total_obstacles", failures.count
-        yield "ironkv_obstacles", ", ".join(failures.current())
+        internal_errors = self.group.scheduler.internal_errors
+        yield "ironkv_total_obstacles", internal_errors.count
+        yield "ironkv_obstacles", internal_errors.first
 
     @reports("cpu")
     def _cpu(self) -> Fields:

@@ -24,6 +24,7 @@ from ironkv.node.http.node_api import Busy
 from ironkv.node.http.peer_client import PeerClient
 from ironkv.state.types.value_types import VALUE_TYPES
 from ironkv.system import clock
+from ironkv.system.internal_errors import start_task
 
 if TYPE_CHECKING:
     from ironkv.config.settings import HttpSection
@@ -85,7 +86,7 @@ class Console:
 
     async def begin(self, application: web.Application) -> None:
         """Start to record the history."""
-        self._recording = asyncio.get_running_loop().create_task(self._record())
+        self._recording = start_task(self._record())
 
     async def close(self) -> None:
         if self._recording is not None:

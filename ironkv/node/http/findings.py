@@ -46,17 +46,26 @@ class HealthVerdict(NamedTuple):
         }
 
     def for_metrics(self) -> dict[str, Any]:
-        """Return the number of findings for each combination of level, subject, shard and node.
+        """Return the number of findings for each combination of their labels.
 
         The findings' texts are left out, because they contain figures that change. As a Prometheus label,
         each new text would start a new time series, and so restart the `for` timer of an alert.
         """
-        counts = Counter((each.level.label, each.subject, each.shard, each.node) for each in self.findings)
+        counts = Counter(
+            (each.level.label, each.subject, each.shard, each.node, each.exception) for each in self.findings
+        )
         return {
             "health": worst(self.findings).rank,
             "findings": [
-                {"level": level, "subject": subject, "shard": shard, "node": node, "count": count}
-                for (level, subject, shard, node), count in counts.items()
+                {
+                    "level": level,
+                    "subject": subject,
+                    "shard": shard,
+                    "node": node,
+                    "exception": exception,
+                    "count": count,
+                }
+                for (level, subject, shard, node, exception), count in counts.items()
             ],
             "proxy_cpu_percent": {each.name: each.cpu_percent for each in busiest(self.proxies)},
         }

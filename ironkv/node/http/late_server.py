@@ -89,7 +89,7 @@ class LateServer:
             server = server_class(self._settings.http, self._source, self._context, authority)
             if self._context is not None and self._of_peers is not None:
                 server.renew(self._context, self._of_peers)
-            server.start(self._socket)
+            server.start(self._socket, self._scheduler.report)
         except Exception as error:
             self._fail(error)
         else:

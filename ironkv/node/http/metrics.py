@@ -83,7 +83,7 @@ def _health(stats: Stats) -> Iterator[Metric]:
         "Health of the whole cluster: 0 if healthy, 1 with warnings, 2 with errors.",
         stats["health"],
     )
-    labels = ["level", "subject", "shard", "node"]
+    labels = ["level", "subject", "shard", "node", "exception"]
     findings = GaugeMetricFamily(
         "ironkv_findings",
         "Number of errors, warnings and advice that `ironkv doctor` would print, as seen from this node.",

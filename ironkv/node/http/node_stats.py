@@ -51,7 +51,7 @@ def collect_stats(node: Node) -> dict[str, Any]:
         "recent": _recent(node),
         "calls": _calls(),
         "errors": dict(statistics.errors),
-        "obstacles": node.group.scheduler.nonfatal_failures.count,
+        "obstacles": node.group.scheduler.internal_errors.count,
         "network": {
             "in": statistics.bytes_in, "out": statistics.bytes_out,
             "in_per_second": in_s, "out_per_second": out_s,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import socket
 import ssl
 import threading
@@ -23,12 +22,12 @@ from ironkv.node.http.node_api import Busy
 from ironkv.node.http.peer_client import PeerClient
 from ironkv.system import clock
 from ironkv.system.http_port import GuardedHttpPort
+from ironkv.system.internal_errors import Report, report_errors_of_loop
 
 if TYPE_CHECKING:
     from ironkv.config.settings import HttpSection
     from ironkv.node.http.node_api import NodeApi
 
-log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
@@ -70,8 +69,12 @@ class HttpServer:
         self._collecting = asyncio.Lock()
         self._collected_at = 0.0
 
-    def start(self, listening: socket.socket) -> None:
-        """Start serving on a socket that is already listening. The server closes the socket when it stops."""
+    def start(self, listening: socket.socket, report: Report) -> None:
+        """Start serving on a socket that is already listening. The server closes the socket when it stops.
+
+        `report` gets the exceptions of the server's background work.
+        """
+        report_errors_of_loop(self._loop, report)
         self._socket = listening
         self._thread.start()
 
@@ -106,8 +109,6 @@ class HttpServer:
             for task in tasks:
                 task.cancel()
             self._loop.run_until_complete(asyncio.gather(*tasks, return_exceptions=True))
-        except Exception:
-            log.exception("the HTTP server failed")
         finally:
             port.stop_accepting()
             self._socket.close()

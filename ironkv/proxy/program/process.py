@@ -27,6 +27,7 @@ from ironkv.system import clock, systemd, tls
 from ironkv.system.certificates import Certificates, ContextSource
 from ironkv.system.failures import FailureLog, reason_of
 from ironkv.system.hangup import end_output, is_delivering
+from ironkv.system.internal_errors import reporting_uncaught_errors, start_task
 from ironkv.system.open_files import CLIENT_PORT_LEAVES
 from ironkv.system.resolver import Resolver
 
@@ -97,7 +98,7 @@ class _SocketNetwork:
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine in the background. The event loop alone would not keep its task alive."""
-        task = self._loop.create_task(work)
+        task = start_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -252,8 +253,9 @@ class _ProxyProcess:
 
     async def run(self) -> None:
         self._watch_signals()
+        self._stack.enter_context(reporting_uncaught_errors(self._proxy.internal_errors.add))
         self._stack.callback(self._proxy.stop)
-        self._stack.callback(asyncio.create_task(return_free_pages()).cancel)
+        self._stack.callback(start_task(return_free_pages()).cancel)
         name = socket_handover.handover_name(self._ports.address)
         predecessor = socket_handover.Predecessor.find(name) if self._ports.replaces else None
         self._has_predecessor = predecessor is not None
@@ -326,7 +328,7 @@ class _ProxyProcess:
         if listener is None:
             await self._stopping.wait()
             return
-        offer = asyncio.create_task(self._offer_ports(listener, sockets))
+        offer = start_task(self._offer_ports(listener, sockets))
         await self._stopping.wait()
         offer.cancel()
         await asyncio.wait([offer])  # it must leave its socket before that is closed

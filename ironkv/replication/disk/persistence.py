@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
 from ironkv import __version__
-from ironkv.errors import CommandError, FatalError, InvariantViolation
+from ironkv.errors import CommandError, FatalError, FatalInternalError, InvariantViolation
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry
 from ironkv.replication.disk.disk_monitor import UNPACED, DiskMonitor
@@ -42,7 +42,7 @@ from ironkv.storage.directory import DataDirectory, replacing
 from ironkv.storage.disk_space import DiskSpace
 from ironkv.storage.io_thread import Done, IoThread
 from ironkv.storage.journal import Journal
-from ironkv.storage.journal_writer import JournalWriter
+from ironkv.storage.journal_writer import JournalWriter, fatal_error_for
 from ironkv.storage.page_cache import drop_cached_pages
 from ironkv.storage.snapshots import transfer
 from ironkv.storage.snapshots.hasher import StateHasher
@@ -179,6 +179,11 @@ class Persistence:
         if isinstance(fault, TooOld):  # skipping the entry would lose acknowledged writes
             return FatalError(f"entry {entry.index} cannot be applied: {fault}")
         advice = how_to_skip(self.directory.path)
+        if isinstance(fault, FatalInternalError):
+            return FatalInternalError(
+                f"entry {entry.index} cannot be applied: {fault}. If neither a restart nor an upgrade helps, "
+                f"{advice}"
+            )
         return FatalError(
             f"entry {entry.index} cannot be applied: {fault}. If an upgrade does not help, {advice}"
         )
@@ -494,14 +499,7 @@ class Persistence:
 
     def _trim_failed(self, error: BaseException) -> None:
         def fail() -> None:
-            raise (
-                error
-                if isinstance(error, FatalError)
-                else FatalError(
-                    f"old entries could not be deleted from the journal (the Raft log on disk): {error!r}. "
-                    "Check the disk before starting again"
-                )
-            )
+            raise fatal_error_for(error, "deleting old entries from")
 
         self._env.scheduler.run_from_thread(fail)
 

@@ -50,6 +50,7 @@ from ironkv.state.tables.feature_level import OLDEST_PEER
 from ironkv.system import clock
 from ironkv.system.failures import DEAD_LINK, REFUSED, FailureLog, reason_of
 from ironkv.system.hangup import in_send_buffer, is_delivering, reset_on_close
+from ironkv.system.internal_errors import start_task
 from ironkv.system.keepalive import unacknowledged_s
 from ironkv.system.open_files import (
     CLIENT_PORT_LEAVES,
@@ -268,7 +269,7 @@ class Links:
 
     def dial(self) -> None:
         """Start to connect to every peer, and to reconnect while this node runs."""
-        self._checker = self._checker or asyncio.create_task(self._keep_checking())
+        self._checker = self._checker or start_task(self._keep_checking())
         self._first_connect_until = clock.boot_s() + FIRST_CONNECT_S
         self.set_peers(self.peers, self.founders)
 
@@ -290,7 +291,7 @@ class Links:
         if self._checker is not None:
             for new in wanted:
                 if new not in self._dialers:
-                    self._dialers[new] = asyncio.create_task(self._keep_dialled(*new))
+                    self._dialers[new] = start_task(self._keep_dialled(*new))
 
     def reconnect_as(self, incarnation: int) -> None:
         """Replace all connections, so that the peers learn this node's new incarnation."""

@@ -28,7 +28,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol, cast
 
-from ironkv.errors import FatalError, NotAvailable, OutOfSpace, reply_for
+from ironkv.errors import FatalInternalError, NotAvailable, OutOfSpace, reply_for
 from ironkv.raft.config import Overloaded, Transferring
 from ironkv.raft.messages import Entry
 from ironkv.replication.events import GroupEvents
@@ -155,7 +155,7 @@ class Proposals:
                 owners.append(owner)
                 batch.counts.append(count)
             except MemoryError as error:
-                raise FatalError(TORN) from error
+                raise FatalInternalError(TORN) from error
         owner.batch = batch
         owner.pending += count
         batch.work += cost.work  # `charge`, inlined to save a call

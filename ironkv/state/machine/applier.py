@@ -19,7 +19,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, cast
 
-from ironkv.errors import LOCAL_FAILURES, CommandError, FatalError
+from ironkv.errors import LOCAL_FAILURES, CommandError, FatalError, FatalInternalError
 from ironkv.modules.registry import provided
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.bulk import BULK_MIN, BulkHandler, split_into_bulks
@@ -164,8 +164,8 @@ class Applier:
         log.error("entry %d: %r failed", self._keyspace.applied_index, item[0], exc_info=error)
         return CommandError("ERR internal error, see the node's log")
 
-    def _fault(self, error: Exception) -> FatalError:
-        return FatalError(f"entry {self._keyspace.applied_index} could not be applied: {error!r}")
+    def _fault(self, error: Exception) -> FatalInternalError:
+        return FatalInternalError(f"entry {self._keyspace.applied_index} could not be applied: {error!r}")
 
 
 def _is_observed(database: Database, calls: list[Args]) -> bool:

@@ -22,6 +22,7 @@ from ironkv.node.http.console import Console
 from ironkv.node.http.server import HttpServer
 from ironkv.system import http_port
 from ironkv.testing import free_ports, wait_for
+from tests.node.exceptions import never_fails
 
 pytestmark = pytest.mark.system
 
@@ -54,7 +55,7 @@ def hung(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Hung, int]]:
     node = Hung()
     (port,) = free_ports(1)
     serving = HttpServer(HttpSection(port=port), node)
-    serving.start(socket.create_server(("127.0.0.1", port)))
+    serving.start(socket.create_server(("127.0.0.1", port)), never_fails)
     yield node, port
     serving.stop()
 
@@ -100,7 +101,7 @@ def test_stats_are_never_older_than_the_request(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(health, "leadership", lambda stats: {"role": f"collection {stats['number']}"})
     (port,) = free_ports(1)
     serving = HttpServer(HttpSection(port=port), node)
-    serving.start(socket.create_server(("127.0.0.1", port)))
+    serving.start(socket.create_server(("127.0.0.1", port)), never_fails)
     try:
         for number in (1, 2, 3):
             assert f"collection {number}" in status_of(f"http://127.0.0.1:{port}/leader")[1]
@@ -144,7 +145,7 @@ def test_requests_with_a_foreign_host_header_are_refused(
 def test_remote_callers_cannot_read_data_without_a_token() -> None:
     (port,) = free_ports(1)
     serving = HttpServer(HttpSection(port=port, bind="0.0.0.0"), Hung())
-    serving.start(socket.create_server(("0.0.0.0", port)))
+    serving.start(socket.create_server(("0.0.0.0", port)), never_fails)
     try:
         assert status_of(f"http://127.0.0.1:{port}/api/keys")[0] == 403
         assert status_of(f"http://127.0.0.1:{port}/livez")[0] == 200
@@ -168,7 +169,7 @@ def test_request_that_began_before_the_password_was_known_gets_no_data(
     monkeypatch.setattr(node, "call", lambda work: Future() if work == node.stats else running)
     (port,) = free_ports(1)
     serving = HttpServer(HttpSection(port=port), node)
-    serving.start(socket.create_server(("127.0.0.1", port)))
+    serving.start(socket.create_server(("127.0.0.1", port)), never_fails)
     try:
         with socket.create_connection(("127.0.0.1", port), 30) as client:
             client.sendall(
@@ -213,7 +214,7 @@ def test_connections_that_wait_for_a_response_keep_only_their_half(
     monkeypatch.setattr(server, "ANSWER_S", 30)
     (port,) = free_ports(1)
     serving = HttpServer(HttpSection(port=port), Hung())
-    serving.start(socket.create_server(("127.0.0.1", port)))
+    serving.start(socket.create_server(("127.0.0.1", port)), never_fails)
     try:
         with contextlib.ExitStack() as opened:
             held = [opened.enter_context(socket.create_connection(("127.0.0.1", port), 30)) for _ in range(4)]

@@ -23,6 +23,7 @@ from ironkv.node.http import server
 from ironkv.system import http_port, tls
 from ironkv.testing import Cluster, Node, free_ports, wait_for
 from tests.cluster.conftest import CALM
+from tests.node.exceptions import never_fails
 from tests.node.http.conftest import TOKEN
 from tests.node.http.test_server import Hung
 from tests.server.test_tls import Authority
@@ -97,7 +98,7 @@ def serving(context: ssl.SSLContext | None) -> Iterator[int]:
     """Run an HTTP server in this process, and yield its port."""
     (port,) = free_ports(1)
     running = server.HttpServer(HttpSection(port=port), Hung(), context)
-    running.start(socket.create_server(("127.0.0.1", port)))
+    running.start(socket.create_server(("127.0.0.1", port)), never_fails)
     try:
         yield port
     finally:

@@ -32,6 +32,7 @@ from ironkv import exit_status
 from ironkv.modules.archive.node.archives import Archives, UploaderGate
 from ironkv.server.own_connection import OwnConnection
 from ironkv.server.server import Server
+from ironkv.system.internal_errors import start_task
 
 log = logging.getLogger(__name__)
 
@@ -113,7 +114,7 @@ class _ChildProcess:
         elif not self.is_ending:
             self.left_s = FROZEN_S
         for descriptor in descriptors:
-            task = self._loop.create_task(self._serve(socket.socket(fileno=descriptor)))
+            task = start_task(self._serve(socket.socket(fileno=descriptor)))
             self._accepting.add(task)
             task.add_done_callback(self._accepting.discard)
 

@@ -34,6 +34,7 @@ from ironkv.replication.peers.links import (
     PeerLink,
 )
 from ironkv.system.failures import reason_of
+from ironkv.system.internal_errors import start_task
 from ironkv.system.open_files import OWN_FILES, raise_open_files_limit, unreserved
 from ironkv.system.resolver import ResolvedHost
 
@@ -93,7 +94,7 @@ class ShardLinks:
                 return
             self._dialling += 1
             link = self._to[node, address] = _ToShard(self._links, node, address)
-            task = asyncio.create_task(self._dial(address, link))
+            task = start_task(self._dial(address, link))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
         link.send(wire.shard_message(data), is_published=is_published)
@@ -111,7 +112,7 @@ class ShardLinks:
             self._note_failure(link.wanted, address, reason_of(error))
             await asyncio.sleep(RETRY_FIRST_S)
         else:
-            check = asyncio.create_task(self._close_if_moved(found, link))
+            check = start_task(self._close_if_moved(found, link))
             try:
                 while link.was_used and not link.closed.done():
                     link.was_used = False

@@ -190,7 +190,7 @@ def test_a_failed_start_of_an_index_loses_no_document(
         assert client.ask(COUNT, "PING") == []
     cluster.advance(1100)
     assert client.take() == [[3], b"PONG"]
-    assert client.node.scheduler.nonfatal_failures.count == 1
+    assert client.node.scheduler.internal_errors.count == 1
 
 
 def test_an_index_counts_as_memory_of_its_keys(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
