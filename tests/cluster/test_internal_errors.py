@@ -61,6 +61,8 @@ def test_an_entry_that_also_fails_in_the_replay_needs_an_operator(tmp_path: Path
         assert "ironkv skip" in server.log_tail(1)
         planted.stop_raising("put")
         server.start()
+        with server.connect() as client:
+            client.call("INCR", "b")  # this entry stores the commit index of the first one
         server.stop()
         planted.raise_always("put")
         with pytest.raises(RuntimeError, match=f"(?s)exited with status {FATAL_ERROR}.*ironkv skip"):

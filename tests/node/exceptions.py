@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import inspect
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -15,12 +16,21 @@ from ironkv.server import loop
 from ironkv.state.commands.table import Args, Command
 
 PACKAGE: Final = str(Path(ironkv.__file__).parent)
+TESTS: Final = str(Path(__file__).parents[1])
 HANDING_OVER: Final = frozenset({
     "Group.submit", "Group.submit_item", "Group.defer", "Client.answer", "Client.answer_encoded",
     "Client.reply", "Client.refuse", "Client.suspend", "Client.wait_for", "Client.turn", "Client.put_back",
     "RemoteConnection.answer",
 })  # fmt: skip
 """Functions by which a request is submitted, answered or left to wait. No exception is planted from there."""
+SPARED: Final = HANDING_OVER | {
+    "RequestLoop.run", "Runner._result", "Reads.execute", "Applier.apply", "Proposals.propose",
+    "Scheduler.report",
+}  # fmt: skip
+"""Functions within which background work raises no planted exception.
+
+An exception there would become the error reply of some request, which is the subject of marked requests.
+"""
 
 
 class Planted(Exception):
@@ -68,6 +78,34 @@ class Countdown:
             elif code.co_name != "<genexpr>":  # closing a generator is a call, too, and ignores exceptions
                 self.raised_in = code.co_qualname
                 raise self._error  # this also ends the profiling
+
+
+class BackgroundCountdown(Countdown):
+    """Countdown for a timer or a periodic job, which may fail anywhere but inside the calls of `SPARED`.
+
+    A function of the tests that the node calls is spared, too, because it belongs to the simulated world.
+    """
+
+    def __init__(self, calls: int, error: Planted) -> None:
+        super().__init__(calls, error)
+        self._spared: FrameType | None = None
+
+    def _notice(self, frame: FrameType, event: str, _: Any) -> None:
+        code = frame.f_code
+        if event == "return" and frame is self._caller:
+            sys.setprofile(None)
+        elif self._spared is not None:
+            if event == "return" and frame is self._spared:
+                self._spared = None
+        elif event == "call" and code.co_filename.startswith(PACKAGE):
+            if self._left <= 0 and not code.co_flags & inspect.CO_GENERATOR:
+                self.raised_in = code.co_qualname
+                raise self._error
+            self._left -= 1
+            if code.co_qualname in SPARED:
+                self._spared = frame
+        elif event == "call" and code.co_filename.startswith(TESTS) and frame.f_back is not self._caller:
+            self._spared = frame
 
 
 @contextlib.contextmanager

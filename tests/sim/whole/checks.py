@@ -203,10 +203,12 @@ class Checks:
         must(computer.disk.damaged > 0, f"{computer.name} does not start: {reason}")
 
     def stopped(self, computer: Computer, fault: FatalError) -> None:
-        """Check that a node stops itself only if its disk has failed, or an effect amid an upgrade."""
+        """Check that a node stops itself only for an exception, its disk, or an effect in an upgrade."""
         self.cluster.tell(f"{computer.name} stops itself: {fault}")
         is_never_right = isinstance(fault, InvariantViolation) or SECOND_CLUSTER in str(fault)
         must(not is_never_right, f"{computer.name} stops itself: {fault}")
+        if self.cluster.exceptions.check_exit(computer, fault):
+            return
         is_mixed = self.cluster.planted and self.cluster.upgrading and "runs another version" in str(fault)
         if is_mixed or self.is_outdated(computer, str(fault)):
             return

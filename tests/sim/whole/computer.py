@@ -17,6 +17,7 @@ from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import Message, Role
 from ironkv.replication.disk.recovery import recover
 from ironkv.replication.peers import wire
+from ironkv.replication.scheduler import Scheduler
 from ironkv.replication.wiring import Wiring
 from ironkv.state.tables import feature_level
 from ironkv.storage import codec
@@ -380,7 +381,10 @@ class Loop:
     call_soon_threadsafe = call_soon
 
     def call_later(self, delay_s: float, work: Callable[..., Any], *args: Any) -> Timer:
-        return self._computer.later(delay_s * 1000.0, lambda: work(*args))
+        computer = self._computer
+        if getattr(work, "__func__", None) in (Scheduler.guard, Scheduler.contain):
+            args = (computer.cluster.exceptions.run, computer, *args)
+        return computer.later(delay_s * 1000.0, lambda: work(*args))
 
 
 class Process(OpenNode):
@@ -389,6 +393,8 @@ class Process(OpenNode):
     def __init__(self, computer: Computer, settings: Settings) -> None:
         self.computer = computer
         self._released = False
+        self.may_hang = False
+        """Whether an exception has interrupted some background work, so that the node needs a restart."""
         self._sent_ms = 0.0
         """Last cluster time that the node has sent in this term as its leader."""
         self.late_reads: list[Callable[[], None]] | None = None

@@ -1,16 +1,25 @@
-"""Exceptions at drawn places: in marked requests before they are submitted, and in periodic work.
+"""Exceptions at drawn places: in marked requests before they are submitted, and in all background work.
 
-No node may stop for one. A marked request may get the error, and has then not happened, which the check of
-the history verifies. No other request may notice anything.
+A marked request may get the error, and has then not happened, which the check of the history verifies. No
+other request may notice anything.
+
+After an exception in a timer or a periodic job, the node must exit with status 75 or ask for a restart
+(docs/decisions/0026-faults-of-a-node.md). An operator restarts that node, sometimes only at the end of the
+storm. Until then, any part of the node may hang, but no reply may be wrong. Afterwards, all checks apply.
 """
 
 from __future__ import annotations
 
+import sys
+from collections import Counter
+from collections.abc import Callable
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
 
-from ironkv.errors import reply_for
+from ironkv.errors import FatalError, FatalInternalError, reply_for
 from tests.node.exceptions import (
+    BackgroundCountdown,
     Countdown,
     Planted,
     PlantedMemoryError,
@@ -18,15 +27,20 @@ from tests.node.exceptions import (
     raising,
     raising_in_marked_requests,
 )
+from tests.sim.checks import must
 from tests.sim.whole import seeds
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
-    from tests.sim.whole.computer import Process
+    from tests.sim.whole.computer import Computer, Process
 
 REPLIES: Final = tuple(str(reply_for(kind())) for kind in (Planted, PlantedMemoryError))
 MEAN_CALLS: Final = 6
 """Mean number of calls in front of the exception. A SET needs about four to be submitted, and EXEC thirty."""
+FIRST_MS: Final = 1_000.0
+"""Time from which background work fails. Earlier, the nodes have no clients, and the jobs do nothing."""
+RESTART_MS: Final = 1_500.0
+"""Mean time after which the operator restarts a node that asks for it."""
 
 
 class Exceptions:
@@ -36,9 +50,13 @@ class Exceptions:
         self._cluster = cluster
         self._chance = chance = cluster.knobs.chance("exceptions")
         self._share = 0.0
-        """Share of the requests, and of the runs of periodic jobs, that meet a countdown."""
+        """Share of the requests that meet a countdown."""
         if cluster.seed not in seeds.PLAIN:
             self._share = chance.choice((0.0, 0.0, 0.05, 0.3))
+        self._spares_timers = cluster.seed in seeds.WITHOUT_FAILING_TIMERS
+        self._background_share = 0.0 if self._spares_timers else chance.choice((0.0, 0.0, 0.03, 0.2))
+        """Chance that the first run of some background work meets a countdown. The n-th run has 1/n of it."""
+        self._runs = Counter[object]()
 
     def applied(self) -> AbstractContextManager[None]:
         return raising_in_marked_requests(self._countdown)
@@ -52,20 +70,73 @@ class Exceptions:
         """Return whether an error is the reply to an exception in this command."""
         return command[0] == marked(command[0]) and error in REPLIES
 
-    def disturb_jobs(self, process: Process) -> None:
-        """Let the periodic jobs of a node's features raise exceptions, too."""
-        if not self._share:
-            return
-        jobs = process.cron._jobs
-        for number, (interval_s, job) in enumerate(jobs):
-            if str(job.__module__).startswith("ironkv.features."):
-                jobs[number] = interval_s, raising(job, self._countdown_for_job)
-
-    def _countdown_for_job(self) -> Countdown | None:
-        return self._countdown() if self._chance.random() < self._share else None
-
     def _countdown(self) -> Countdown | None:
         if not self._cluster.stormy:
             return None
         kind = self._chance.choice((Planted, PlantedMemoryError))
         return Countdown(int(self._chance.expovariate(1 / MEAN_CALLS)), kind("planted"))
+
+    # -- background work
+
+    def disturb_jobs(self, process: Process) -> None:
+        """Let the periodic jobs of a node raise exceptions."""
+        jobs = process.cron._jobs
+        for number, (interval_s, job) in enumerate(jobs):
+            if not self._spares_timers:
+                jobs[number] = interval_s, partial(self.run, process.computer, job)
+            elif self._share and str(job.__module__).startswith("ironkv.features."):
+                jobs[number] = interval_s, raising(job, partial(self._countdown_of_old_seeds, process))
+
+    def _countdown_of_old_seeds(self, process: Process) -> Countdown | None:
+        countdown = self._countdown() if self._chance.random() < self._share else None
+        process.may_hang |= countdown is not None
+        return countdown
+
+    def run(self, computer: Computer, work: Callable[..., Any], *args: Any) -> None:
+        """Run the work of a timer or a periodic job, perhaps with an exception."""
+        process = computer.process
+        if process is None or not self._is_hit(work):
+            work(*args)
+            return
+        kind = self._chance.choice((Planted, PlantedMemoryError))
+        countdown = BackgroundCountdown(int(self._chance.expovariate(1 / MEAN_CALLS)), kind("planted"))
+        countdown.start(sys._getframe())
+        try:
+            work(*args)
+        finally:
+            sys.setprofile(None)
+            if countdown.raised_in:
+                self._cluster.tell(f"{computer.name} gets a {kind.__name__} in {countdown.raised_in}")
+                self._cluster.world.after(0, partial(self._attend, process, countdown.raised_in, kind))
+                process.may_hang = True
+
+    def _is_hit(self, work: object) -> bool:
+        """Draw whether this run meets a countdown. Rare work must get its share beside the frequent."""
+        is_time = self._cluster.stormy and self._cluster.world.now >= FIRST_MS
+        if not (self._background_share and is_time) or sys.getprofile() is not None:
+            return False
+        while isinstance(work, partial):
+            work = work.func
+        name = getattr(work, "__code__", type(work))
+        self._runs[name] += 1
+        return self._chance.random() < self._background_share / self._runs[name]
+
+    def _attend(self, process: Process, place: str, kind: type[Planted]) -> None:
+        """Check that a node which has survived an exception asks for a restart, and plan that restart."""
+        computer = process.computer
+        if computer.process is not process:
+            return
+        must(
+            bool(process.scheduler.internal_errors.first),
+            f"{computer.name} hides a {kind.__name__} in {place}",
+        )
+        computer.later(self._chance.expovariate(1 / RESTART_MS), process.stop)
+
+    def check_exit(self, computer: Computer, fault: FatalError) -> bool:
+        """Return whether a node exits for a planted exception. If so, its supervisor must restart it."""
+        cause: BaseException | None = fault
+        while cause is not None and not isinstance(cause, Planted):
+            cause = cause.__cause__ or cause.__context__
+        if cause is not None:
+            must(isinstance(fault, FatalInternalError), f"{computer.name} would not be restarted: {fault}")
+        return cause is not None
