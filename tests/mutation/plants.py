@@ -205,6 +205,27 @@ PLANTS: Final = (
         ("tests/replication/test_feature_level.py",),
     ),
     Plant(
+        "the writes of a full node also wait for keys that expire while they wait",
+        "replication/driver.py",
+        "self._frees_dead_keys(self.machine.keyspace.stamp_ms)",
+        "self._frees_dead_keys(self.clock.now_ms(self._env.monotonic_ms()))",
+        ("tests/features/memory/test_expired_first.py",),
+    ),
+    Plant(
+        "an exception in guarded work gives the status that no supervisor restarts",
+        "replication/scheduler.py",
+        "crash = FatalInternalError(",
+        "crash = FatalError(",
+        ("tests/cluster/test_internal_errors.py", WHOLE),
+    ),
+    Plant(
+        "a node does not ask for a restart after an exception in a timer",
+        "replication/scheduler.py",
+        "        self.internal_errors.add(work, error)",
+        "        pass",
+        (WHOLE,),
+    ),
+    Plant(
         "a full node refuses writes while it holds expired keys",
         "features/memory/expired_first.py",
         "if not self.is_freeing and self._is_needed():",
@@ -2608,7 +2629,7 @@ PLANTS: Final = (
     Plant(
         "no tick is logged when keys expire",
         "replication/driver.py",
-        "return due_ms is not None and due_ms <= self.clock.now_ms(now)",
+        "return due_ms is not None and due_ms <= stamp_ms",
         "return False",
         ("tests/replication/test_time.py", WHOLE),
     ),

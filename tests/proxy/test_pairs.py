@@ -38,6 +38,7 @@ def fill_with_expired_keys(leader: VirtualNode, patch: pytest.MonkeyPatch, tag: 
     leader.driver.expires_actively = False
     leader.cluster.advance(1_500)
     leader.driver.expires_actively = True
+    leader.client().ask(f"SET {tag}later 1")  # the timestamp of this entry shows that the keys have expired
     return leader.keyspace.settled_bytes() - 70_000
 
 

@@ -49,9 +49,7 @@ class ExpiredFirst:
         """Notice keys that have expired since the node became full, and the loss of the leadership."""
         if self.is_freeing:
             self._continue()
-            return
-        self._clients.open_gate(self._gate)  # an exception may have interrupted `_continue` before that
-        if self._admission.space_error is not None:
+        elif self._admission.space_error is not None:
             self.begin()
 
     def _is_needed(self) -> bool:

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from unittest.mock import Mock
-
 import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.features.memory import headroom
-from ironkv.features.memory.expired_first import ExpiredFirst
-from ironkv.server.admission import Admission
+from ironkv.raft.messages import Persist
 from ironkv.server.dry_runs import MeteredRequest
 from ironkv.state.commands.costs.model import Cost
 from tests.node.virtual import Cluster, VirtualNode
@@ -30,12 +27,21 @@ def full(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> VirtualNode:
     leader.driver.expires_actively = False
     cluster.advance(2_500)
     leader.driver.expires_actively = True
+    client.ask("SET lasting:0 x")  # the timestamp of this entry shows that the keys have expired
     return leader
 
 
 def limit_to(leader: VirtualNode, share: float, policy: str = "noeviction") -> None:
     size = int(share * leader.keyspace.settled_bytes())
     leader.client().send(f"CONFIG SET maxmemory-policy {policy} maxmemory {size}")
+
+
+def slow_down_disk(node: VirtualNode, sync_ms: float) -> None:
+    def persist(write: Persist) -> None:
+        node.persist(write)
+        node.cluster.at(sync_ms, lambda: node.do(node.finish))
+
+    node.group.wiring.persist = persist  # type: ignore[method-assign, assignment]
 
 
 def lasting(leader: VirtualNode) -> object:
@@ -105,24 +111,37 @@ def test_the_writes_go_on_when_the_leader_changes(cluster: Cluster, full: Virtua
     assert not full.server.clients.gates
 
 
-def test_the_writes_go_on_after_an_exception_at_the_end_of_the_wait(
-    cluster: Cluster, full: VirtualNode, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    ("policy", "request_", "reply"),
+    [
+        ("noeviction", "SET a 1", "-OOM"),
+        ("allkeys-random", "SET a 1", b"OK"),
+        ("allkeys-random", "SETRANGE large 20000 x", 20_001),
+        ("noeviction", "DEL lasting:0", 1),
+        ("noeviction", "KEYS none", []),
+        ("noeviction", "EVAL_RO return(redis.call('KEYS','none')) 0", []),
+    ],
+)
+def test_slow_disks_do_not_make_a_request_wait_for_keys_that_expire_later(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, policy: str, request_: str, reply: object
 ) -> None:
+    """Each sync takes 1.1 s, in which four more keys expire."""
+    monkeypatch.setattr(headroom, "MARGIN_MIN", 0)
+    leader = cluster.leader()
+    client = leader.client()
+    client.ask(*[f"SET lasting:{n} {VALUE}" for n in range(KEYS)])
+    client.ask(*[f"SET brief:{n} x PX {250 * (n + 1)}" for n in range(KEYS)])
     cluster.automatic_disk = False
-    limit_to(full, 0.6)
-    client = full.client()
-    client.send("SET a 1")
-    with monkeypatch.context() as patch:
-        patch.setattr(ExpiredFirst, "_is_needed", Mock(return_value=False))
-        patch.setattr(Admission, "forget", Mock(side_effect=MemoryError))
-        with pytest.raises(MemoryError):
-            full.features.memory._expired_first.check()
-    cluster.automatic_disk = True
-    full.client().send("CONFIG SET maxmemory 0")
     for node in cluster.nodes.values():
-        node.do(node.finish)
-    cluster.advance(500)
-    assert client.take() == [b"OK"]
+        slow_down_disk(node, 1_100)
+    cluster.advance(3_000)
+    limit_to(leader, 0.6, policy)
+    client.send(request_)
+    cluster.advance(12_000)
+    [answer] = client.take()
+    assert (answer[:4] if isinstance(answer, str) else answer) == reply
+    if policy != "noeviction":
+        assert leader.keyspace.counters.evicted > 0
 
 
 def test_a_script_does_not_start_again_after_each_entry_that_frees_keys(

@@ -112,7 +112,10 @@ def run(cluster: Cluster) -> None:
         caller.hang_up()
     slow = cluster.knobs.chance("slowness")
     if cluster.seed not in seeds.WITHOUT_SLOWNESS and slow.random() < SLOW_SHARE:
-        slow.choice((slowness.slow_disks, slowness.slow_links))(cluster, leader, slow)
+        faults = [slowness.slow_disks, slowness.slow_links]
+        if cluster.seed not in seeds.WITHOUT_FAILING_TIMERS:
+            faults.append(slowness.slow_disks_of_full_node)
+        slow.choice(faults)(cluster, leader, slow)
         cluster.checks.logs_match()
         return
     hanging = cluster.knobs.chance("hanging disks")

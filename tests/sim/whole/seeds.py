@@ -82,4 +82,4 @@ WITHOUT_GROWING_READS: Final = frozenset(FAILED[: FAILED.index(30185) + 1])
 WITHOUT_HELD_MESSAGES: Final = frozenset(FAILED[: FAILED.index(30185) + 1])
 """Seeds that failed before messages waited for disconnected subscribers, which would change their runs."""
 WITHOUT_FAILING_TIMERS: Final = frozenset(FAILED[: FAILED.index(60289) + 1])
-"""Seeds that failed while only the periodic jobs of the features raised exceptions, and no timer did."""
+"""Seeds that failed before timers raised exceptions, and before a full node could have slow disks."""

@@ -7,6 +7,7 @@ finish each job, in a time that follows from the speed of its disks and links.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from itertools import permutations
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
 STEP_MS: Final = 100.0
 ELECTION_SYNCS: Final = 40
 """Syncs within which a new leader must commit. One term takes about three, and a vote may be split."""
+FULL_SYNCS: Final = 12
+"""Syncs within which a full node must accept or refuse a write."""
 VALUES: Final = 30
 VALUE_BYTES: Final = 4_000
 WASTE_MAX: Final = 1.2
@@ -60,6 +63,33 @@ def slow_disks(cluster: Cluster, leader: Computer, chance: Random) -> None:
             return any(core is not None and core.log.term(core.commit) > term for core in cores)
 
         _await(cluster, has_successor, ELECTION_SYNCS * sync_ms, "slow disks elect no leader")
+
+
+def slow_disks_of_full_node(cluster: Cluster, leader: Computer, chance: Random) -> None:
+    """Let keys expire steadily on a full leader whose disks are slow. A write must still get a reply."""
+    world = cluster.world
+    process = leader.process
+    assert process is not None
+    sync_ms = chance.choice((1_100.0, 2_000.0))
+    # Only one key expires during each sync, because a seed may let an entry free no more than that.
+    brief = [
+        [b"SET", b"brief %d" % n, b"x", b"PX", b"%d" % (sync_ms * (n + 1))] for n in range(2 * FULL_SYNCS)
+    ]
+    cluster.order(leader, brief)
+    world.run_until(world.now + 500)
+    cluster.tell(f"{leader.name} is full, and all disks need {sync_ms:g} ms for each sync")
+    for computer in cluster.computers.values():
+        computer.sync_ms = sync_ms
+    world.run_until(world.now + 2 * sync_ms)
+    leader.do(partial(process.server.live_settings.change, {"limits.maxmemory": 1}))
+    caller = Caller(cluster, "a client of a full node")
+    caller.timeout_ms = FULL_SYNCS * sync_ms
+    caller.connect(leader)
+    write = Request([[b"SET", b"last", b"word"]], None)
+    caller.send([write])
+    _await(cluster, lambda: write.whole, caller.timeout_ms, "a full node on slow disks answers no write")
+    reply = write.replies[0]
+    must(reply == b"OK" or str(reply).startswith("OOM"), f"a full node on slow disks replies {reply}")
 
 
 def slow_links(cluster: Cluster, leader: Computer, chance: Random) -> None:
