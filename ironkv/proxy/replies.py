@@ -101,17 +101,16 @@ def text_of(error: bytes) -> str:
 
 def no_leader(problems: str) -> bytes:
     """Return the error for a request that was not sent, because no node leads, with each node's state."""
-    return errors.NotAvailable(
-        "CLUSTERDOWN the proxy finds no leader: too few nodes are up or reachable, or their disks are full "
-        f"({problems})"
-    ).wire
+    return errors.NotAvailable(f"CLUSTERDOWN the proxy finds no leader ({problems})").wire
 
 
 def no_commit(leader: str, wait_s: float) -> bytes:
-    """Return the error for a request that was not sent, because the leader cannot commit."""
+    """Return the error for a request that was not sent, because the leader cannot commit.
+
+    The error names no cause, because the proxy cannot tell slow disks from a large value on a slow link.
+    """
     return errors.NotAvailable(
-        f"CLUSTERDOWN the leader is {leader}, but it has committed no write for {wait_s:.0f} s: the disks "
-        "of a majority are too slow, or a follower must catch up first"
+        f"CLUSTERDOWN the leader is {leader}, but it has committed no write for {wait_s:.0f} s"
     ).wire
 
 

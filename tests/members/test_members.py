@@ -21,7 +21,7 @@ from tests.write_load import WriteLoad
 pytestmark = pytest.mark.system
 
 NO_MEMBER = "CLUSTERDOWN this node is not a member of the cluster"
-NO_LEADER = "CLUSTERDOWN no leader is known: an election is under way or too few nodes are up"
+NO_LEADER = "CLUSTERDOWN no leader is known"
 
 
 @pytest.fixture
@@ -94,7 +94,7 @@ def test_cluster_grows_from_three_to_five_nodes_and_shrinks_back(cluster: Cluste
         wait_for(lambda node=node: voters(node) == {each.id for each in stay}, f"three voters on {node.id}")
     for gone in (first, leaves):
         # A node that lags when its removal is committed never learns of it, and only misses its leader.
-        wait_for(lambda gone=gone: says(gone) in (NO_MEMBER, NO_LEADER), f"{gone.id} serves nothing")
+        wait_for(lambda gone=gone: says(gone).startswith((NO_MEMBER, NO_LEADER)), f"{gone.id} serves nothing")
         gone.stop()
     cluster.nodes = stay
     cluster.kill_all()

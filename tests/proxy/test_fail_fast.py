@@ -196,7 +196,7 @@ def test_reads_are_served_while_the_disks_hang_unless_they_need_an_entry(make_cl
     assert site.codes("GET soon", ms=1000 * READ_S + 100) == [DOWN]
     assert site.codes("GET k", ms=200) == [b"v"]
     [error] = site.client.ask("INCR n")
-    assert error.startswith("-CLUSTERDOWN the leader is node1, but it has committed no write for 4 s")
+    assert error == "-CLUSTERDOWN the leader is node1, but it has committed no write for 4 s"
 
 
 @pytest.mark.parametrize("is_frozen", [False, True], ids=["killed", "frozen"])

@@ -108,6 +108,18 @@ def test_without_a_leader_the_error_names_each_node(cluster: Cluster, proxy: Vir
     assert "10.0.0.1:7002: Connection refused" in error
 
 
+def test_nodes_that_are_busy_are_not_said_to_be_down(cluster: Cluster, proxy: VirtualProxy) -> None:
+    """All nodes are silent while they apply the writes of a script that has deleted a million keys."""
+    app = proxy.client()
+    assert app.ask("INCR n") == [1]
+    for name in cluster.names:
+        proxy.mute(name)
+    cluster.advance(11_000)
+    [error] = app.ask("CONFIG GET maxmemory")
+    silent = "; ".join(f"10.0.0.1:{port}: no answer" for port in (7000, 7001, 7002))
+    assert error == f"-CLUSTERDOWN the proxy finds no leader ({silent})"
+
+
 def test_a_client_without_a_login_learns_the_cause_but_no_address(
     cluster: Cluster, proxy: VirtualProxy
 ) -> None:

@@ -7,9 +7,10 @@ from unittest.mock import Mock
 import pytest
 
 from ironkv.state.commands.table import TABLE
+from tests.node.exceptions import Planted
 from tests.node.virtual import Client, Cluster, Maker
 
-UNAVAILABLE = "-CLUSTERDOWN no leader is known: an election is under way or too few nodes are up"
+UNAVAILABLE = "-CLUSTERDOWN no leader is known"
 
 
 @pytest.fixture
@@ -405,7 +406,7 @@ def test_a_failing_handler_replies_with_an_internal_error(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fails(*_: object) -> None:
-        raise ZeroDivisionError
+        raise Planted
 
     client.node.server.loop.handlers["ECHO"] = fails
     for name in (b"GET", b"STRLEN"):

@@ -18,7 +18,6 @@ from ironkv.system.progress import progress
 SILENT_S: Final = 30.0
 """Seconds for which the node's event loop must be blocked before the liveness probe fails."""
 
-_NO_LEADER: Final = "no leader is known: an election is under way or too few nodes are up"
 _RECOVERING: Final = "recovering: the node started with an empty data directory, and has not caught up yet"
 
 Checks = dict[str, str]
@@ -57,7 +56,7 @@ def _leader(stats: Mapping[str, Any]) -> str:
         return "no leader is known, and the disk is full"
     if obstacle := stats["raft"]["obstacle"]:
         return f"no leader is known, and this node {obstacle}"
-    return _NO_LEADER
+    return "no leader is known"
 
 
 def _history(stats: Mapping[str, Any]) -> Checks:

@@ -103,6 +103,4 @@ class Redirects:
     def no_quorum(self) -> NotAvailable:
         if self._address_book.is_removed:
             return NotAvailable("CLUSTERDOWN this node is not a member of the cluster")
-        return self._why_no_leader() or NotAvailable(
-            "CLUSTERDOWN no leader is known: an election is under way or too few nodes are up"
-        )
+        return self._why_no_leader() or NotAvailable("CLUSTERDOWN no leader is known")
