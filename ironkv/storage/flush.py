@@ -39,14 +39,17 @@ def sync_directory(path: Path) -> None:
 
 
 def sync_own_name(directory: Path) -> None:
-    """Fsync the parent of a directory that may be new, so that the directory survives a power cut.
+    """Fsync the parents of a directory that may be new, so that the directory survives a power cut.
 
-    A parent without write permission is skipped, because this process cannot have created the directory
-    there. An example is the parent of a mount point in a container. Raises OSError.
+    The parents may be new too, as `data` in `data/node1`. The syncs end at the mount point, and at a parent
+    that this process cannot read and write, because it has not created anything there. Raises OSError.
     """
-    parent = directory.absolute().parent
-    if os.access(parent, os.W_OK, effective_ids=True):
+    directory = Path(os.path.realpath(directory))
+    for parent in directory.parents:
+        if os.path.ismount(directory) or not os.access(parent, os.R_OK | os.W_OK, effective_ids=True):
+            return
         sync_directory(parent)
+        directory = parent
 
 
 def flush_drive(path: Path) -> None:

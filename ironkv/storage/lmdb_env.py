@@ -29,7 +29,7 @@ from typing import Final
 import lmdb
 
 from ironkv.storage.disk_space import disable_copy_on_write
-from ironkv.storage.flush import sync_directory, sync_own_name
+from ironkv.storage.flush import sync_directory
 
 LOCK_BYTES: Final = 8192
 """Size of LMDB's lock file for 126 readers."""
@@ -138,4 +138,3 @@ def _make(path: Path, map_size: int, tables: tuple[bytes, ...], *, in_place: boo
     (path / "lock.mdb").unlink(missing_ok=True)  # left over from a deleted data file
     os.rename(temporary, path)
     sync_directory(path.parent)
-    sync_own_name(path.parent)
