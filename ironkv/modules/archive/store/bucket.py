@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import re
+import secrets
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -20,7 +21,7 @@ from urllib.parse import unquote
 
 from ironkv.config.archive_url import normalized
 from ironkv.modules.archive.store.encryption import optional
-from ironkv.storage.flush import flush, sync_directory
+from ironkv.storage.flush import flush, sync_directory, sync_own_name
 
 ENDPOINTS: Final = ("AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AZURE_STORAGE_ENDPOINT")
 SILENCE_TIMEOUT: Final = timedelta(seconds=20)
@@ -39,10 +40,8 @@ RETRIES: Final = {
     "backoff": {"init_backoff": timedelta(milliseconds=100), "max_backoff": timedelta(seconds=1), "base": 2},
 }
 """Retries within obstore. They are few, because the uploader logs a failure and then retries it itself."""
-_find_refusal_of_conditions: Final = re.compile(
-    r"status code: (400|403|405|501) (?!.*RequestTimeout)|Unable to rename file"
-).search
-"""Finds the error of a store without conditional writes, or of a file system without hard links."""
+_find_refusal_of_conditions: Final = re.compile(r"status code: (400|403|405|501) (?!.*RequestTimeout)").search
+"""Finds the error of a store without conditional writes."""
 
 
 class BucketError(OSError):
@@ -81,7 +80,7 @@ class Bucket:
                 return
             if create and not self._directory.exists():
                 self._directory.mkdir(parents=True, exist_ok=True)
-                sync_directory(self._directory.parent)
+                sync_own_name(self._directory)
             self._directory.stat()
             self._store = self._stores.LocalStore(self._directory)
 
@@ -140,9 +139,12 @@ class Bucket:
 
     def put(self, name: str, data: bytes) -> None:
         """Store an object atomically and durably."""
-        with self._explained(name), self._uploading(len(data)) as store:
-            self._library.put(store, name, data, use_multipart=False)
-            self._flush(name)
+        with self._explained(name):
+            if self._directory is not None:
+                _write_file(self._directory, name, data, may_replace=True)
+                return
+            with self._uploading(len(data)) as store:
+                self._library.put(store, name, data, use_multipart=False)
 
     def create(self, name: str, data: bytes) -> None:
         """Store a small object only if it does not exist yet. Raises BucketError if it exists.
@@ -152,20 +154,13 @@ class Bucket:
         """
         try:
             with self._explained(name), suppress(NotImplementedError):  # AWS_CONDITIONAL_PUT=disabled
-                self._library.put(self._store, name, data, mode="create", use_multipart=False)
-                self._flush(name)
+                if self._directory is not None:
+                    _write_file(self._directory, name, data, may_replace=False)
+                else:
+                    self._library.put(self._store, name, data, mode="create", use_multipart=False)
         except BucketError as error:
             if not _find_refusal_of_conditions(str(error)):
                 raise
-
-    def _flush(self, name: str) -> None:
-        """Make an object in a directory durable, which obstore does not."""
-        if self._directory is not None:
-            file = self._directory / name
-            with suppress(FileNotFoundError), file.open("rb") as written:  # another uploader merges
-                flush(written.fileno())
-            for directory in Path(name).parents:
-                sync_directory(self._directory / directory)
 
     def delete(self, name: str) -> None:
         with suppress(Missing), self._explained(name):
@@ -178,9 +173,6 @@ class Bucket:
         obstore does not show the progress of an upload. So after each timeout, uploads of a similar size get
         twice the time, until one of them is fast again.
         """
-        if self._directory is not None:
-            yield self._store
-            return
         size_class = size.bit_length()
         first = SMALL_TIMEOUT if size <= SMALL_BYTES else LARGE_TIMEOUT
         timeout = first * 2 ** self._timeouts[size_class]
@@ -195,6 +187,35 @@ class Bucket:
             raise
         if time.monotonic() - began_s < first.total_seconds() / 2:
             self._timeouts[size_class] = 0
+
+
+def _write_file(directory: Path, name: str, data: bytes, *, may_replace: bool) -> None:
+    """Store an object in a directory, atomically and durably. Raises OSError.
+
+    obstore would give the file its name without an fsync, so a power cut could leave an empty object. The
+    temporary name ends in `#` and a number, because obstore leaves such names out of its listings.
+    """
+    file = directory / name
+    file.parent.mkdir(parents=True, exist_ok=True)
+    unfinished = file.with_name(f"{file.name}#{secrets.randbits(62)}")
+    try:
+        with unfinished.open("xb") as out:
+            out.write(data)
+            out.flush()
+            flush(out.fileno())
+        if may_replace:
+            unfinished.rename(file)
+        else:
+            try:
+                file.hardlink_to(unfinished)
+            except OSError:
+                if file.exists():
+                    raise
+                return  # the file system has no hard links, so nothing is stored (`Bucket.create`)
+    finally:
+        unfinished.unlink(missing_ok=True)
+    for parent in Path(name).parents:
+        sync_directory(directory / parent)
 
 
 def _for_display(reason: str) -> str:
