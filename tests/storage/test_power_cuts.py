@@ -1,7 +1,8 @@
 """Power cuts at any moment of writes, snapshots, trims, installs and compaction: durable entries survive.
 
 The tests record all writes of a node to its files. For chosen moments of the record, they rebuild the
-directory as a disk may leave it that loses or tears unsynced writes. LMDB and its fsync calls are real.
+directory as a disk may leave it that loses or tears unsynced writes. LMDB and its fsync calls are real,
+and so are the asynchronous writes to the write-ahead log. `test_syncs.py` tests each sync by itself.
 """
 
 from __future__ import annotations
@@ -10,9 +11,8 @@ import json
 import os
 import random
 import shutil
-import subprocess
-import sys
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -20,35 +20,16 @@ import pytest
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.storage.journal import Journal
+from ironkv.testing import Server
+from tests.cli.test_salvage import values_of
 from tests.node.virtual import Cluster
 from tests.profiles import scaled
-from tests.storage.lossy.disk import Disk, Step, compiled, recorded
+from tests.storage.lossy.disk import Disk, Step, record, recorded, recording, write_tree
 
 pytestmark = pytest.mark.system
 
-ROOT = Path(__file__).resolve().parents[2]
 CUTS = int(os.environ.get("POWER_CUTS", scaled(20, in_ci=8)))
 """Number of power cuts per record."""
-
-
-@pytest.fixture(scope="module")
-def recorder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return compiled(tmp_path_factory.mktemp("recorder"))
-
-
-def record(recorder: Path, folder: Path, what: str, node: str, seed: int) -> list[Step]:
-    """Run a workload on a recorded disk and return the steps."""
-    (folder / "disk").mkdir()
-    log = folder / "log"
-    environment = {
-        **os.environ, "LD_PRELOAD": str(recorder), "LOSSY_LOG": str(log),
-        "LOSSY_ROOT": str(folder / "disk" / node), "PYTHONPATH": str(ROOT),
-    }  # fmt: skip
-    words = [sys.executable, "-m", "tests.storage.lossy.work", what, str(folder / "disk"), node, str(seed)]
-    done = subprocess.run(words, env=environment, capture_output=True, text=True, timeout=120, check=False)
-    assert done.returncode == 0, done.stderr
-    return list(recorded(log))
 
 
 class Marked:
@@ -91,6 +72,7 @@ class Marked:
                 disk.cut(into / self.root.name, chance, keep)
                 yield into, self.durable[place]
                 shutil.rmtree(into)
+        disk.assert_is_complete()
 
 
 @pytest.mark.parametrize(
@@ -105,7 +87,11 @@ class Marked:
 def test_durable_entries_survive_a_power_cut(
     recorder: Path, tmp_path: Path, what: str, node: str, seed: int
 ) -> None:
-    marked = Marked(tmp_path / "disk" / node, record(recorder, tmp_path, what, node, seed))
+    root = tmp_path / "disk" / node
+    root.parent.mkdir()
+    work = "-m", "tests.storage.lossy.work", what, root.parent, node, seed
+    marked = Marked(root, record(recorder, root, tmp_path / "log", *work))
+    assert sum(step.kind == "A" for step in marked.steps) > 5, "asynchronous writes"
     assert marked.durable[-1] > 20
     found = 0
     for path, durable in marked.cuts(tmp_path / "cuts", random.Random(seed)):
@@ -122,19 +108,28 @@ def test_durable_entries_survive_a_power_cut(
     assert found > min(CUTS, len(marked.steps)) / 2
 
 
-def test_what_a_killed_process_left_is_synced_before_it_is_used(recorder: Path, tmp_path: Path) -> None:
-    """A commit may be in the page cache only, if the process ended during the write or the write failed."""
-    path = tmp_path / "journal"
-    Journal(path, 64 << 20, write_ahead=True).close()
-    environment = {**os.environ, "LD_PRELOAD": str(recorder), "PYTHONPATH": str(ROOT)}
-    environment |= {"LOSSY_LOG": str(tmp_path / "log"), "LOSSY_ROOT": str(path)}
-    opens = "import sys, pathlib, ironkv.storage.journal as j; j.Journal(pathlib.Path(sys.argv[1]))"
-    subprocess.run([sys.executable, "-c", opens, path], env=environment, timeout=60, check=True)
-    names: dict[int, bytes] = {}
-    synced = set()
-    for step in recorded(tmp_path / "log"):
-        if step.kind == "O":
-            names[step.fd] = step.content
-        elif step.kind == "S":
-            synced.add(names[step.fd])
-    assert bytes(path / "data.mdb") in synced
+def test_a_real_node_has_synced_each_write_before_its_reply(recorder: Path, tmp_path: Path) -> None:
+    """Nothing is simulated here, so this test sees whichever writer a node really uses."""
+    root = tmp_path / "disk"
+    root.mkdir()
+    log = tmp_path / "log"
+    settings = {"node": {"data_dir": str(root / "node1")}}
+    environment = {**os.environ, **recording(recorder, root, log)}
+    steps_at_reply = [0]
+    with (
+        Server(parent=tmp_path, settings=settings, environment=environment) as node,
+        node.connect() as client,
+    ):
+        for _ in range(10):
+            client.call("APPEND", "key", "x")
+            steps_at_reply.append(len(list(recorded(log))))
+    steps = list(recorded(log))
+    assert sum(step.kind == "A" for step in steps) >= 10, "asynchronous writes"
+    disk = Disk(root)
+    for count, (begin, end) in enumerate(pairwise(steps_at_reply), 1):
+        for step in steps[begin:end]:
+            disk.play(step)
+        write_tree(disk.durable(), tmp_path / "cut")
+        with OfflineNode(tmp_path / "cut/node1") as stopped:
+            assert values_of(stopped.state(stopped.last).keyspace) == {b"key": b"x" * count}
+        shutil.rmtree(tmp_path / "cut")

@@ -11,23 +11,29 @@ import os
 import random
 import struct
 import subprocess
-from collections.abc import Iterator
+import sys
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from tests.programs import COMPILER
 
+PROJECT: Final = Path(__file__).resolve().parents[3]
 SECTOR: Final = 512
 _HEAD: Final = struct.Struct("=ciqI")
+
+Tree: TypeAlias = dict[str, bytes | None]
+"""Contents of a directory by relative path. The value is None for a directory."""
 
 
 class Step(NamedTuple):
     """One recorded call of a process."""
 
     kind: str
-    """O open, C close, W write, T truncate, S sync, R rename, U unlink, M mkdir, D rmdir"""
+    """O open, C close, W write, A asynchronous write, T truncate, S sync, F flush of the drive's cache,
+    R rename, L link, U unlink, M mkdir, D rmdir"""
     fd: int
     number: int
     content: bytes
@@ -41,15 +47,43 @@ def compiled(folder: Path) -> Path:
     return library
 
 
+def recording(recorder: Path, root: Path, log: Path) -> dict[str, str]:
+    """Return the variables of the environment with which a process records its changes below `root`."""
+    return {"LD_PRELOAD": str(recorder), "LOSSY_ROOT": str(root), "LOSSY_LOG": str(log)}
+
+
+def record(recorder: Path, root: Path, log: Path, *arguments: object) -> list[Step]:
+    """Run Python with these arguments, and return its changes below `root`."""
+    environment = {**os.environ, **recording(recorder, root, log), "PYTHONPATH": str(PROJECT)}
+    words = [sys.executable, *map(str, arguments)]
+    done = subprocess.run(words, env=environment, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stderr
+    return list(recorded(log))
+
+
 def recorded(log: Path) -> Iterator[Step]:
     """Yield the record's steps in order."""
     data = log.read_bytes()
     at = 0
-    while at < len(data):
+    while at + _HEAD.size <= len(data):  # a process that still runs may be writing the last step
         kind, fd, number, length = _HEAD.unpack_from(data, at)
         at += _HEAD.size
         yield Step(kind.decode(), fd, number, data[at : at + length])
         at += length
+
+
+def read_tree(root: Path) -> Tree:
+    paths = sorted(root.rglob("*"))
+    return {str(path.relative_to(root)): None if path.is_dir() else path.read_bytes() for path in paths}
+
+
+def write_tree(tree: Tree, into: Path) -> None:
+    into.mkdir(parents=True)
+    for name, content in tree.items():
+        if content is None:
+            (into / name).mkdir()
+        else:
+            (into / name).write_bytes(content)
 
 
 @dataclass(slots=True)
@@ -100,9 +134,9 @@ class Change(NamedTuple):
     what: File | None
 
     @property
-    def folder(self) -> str:
-        """Directory whose sync makes the change durable."""
-        return str(Path(self.new or self.old).parent)
+    def folders(self) -> frozenset[str]:
+        """Directories whose sync makes the change durable. A rename is atomic, so it may have two."""
+        return frozenset(str(Path(name).parent) for name in (self.old, self.new) if name)
 
     def apply(self, names: dict[str, File | None]) -> None:
         if self.old:
@@ -115,13 +149,16 @@ class Change(NamedTuple):
 
 
 class Disk:
-    """Directory `root` while its record is played. At the start, all of it is on the disk."""
+    """Directory `root` while its record is played. At the start, it has `tree`, and all of that is synced."""
 
-    def __init__(self, root: Path) -> None:
-        self._root = str(root)
+    def __init__(self, root: Path, tree: Tree | None = None) -> None:
+        self._root = root
         self._names: dict[str, File | None] = {str(root): None}
         """Synced names. The value is None for a directory."""
-        self._seen: dict[str, File | None] = {str(root): None}
+        for name, content in (tree or {}).items():
+            file = None if content is None else File(bytearray(content), length=len(content))
+            self._names[str(root / name)] = file
+        self._seen = dict(self._names)
         """All names, as the process sees them."""
         self._unsynced: list[Change] = []
         """Changes that are not synced yet, in order."""
@@ -133,13 +170,13 @@ class Disk:
                 self._opened(step)
             case "C":
                 self._open.pop(step.fd, None)
-            case "W":
+            case "W" | "A":
                 self._wrote(step)
             case "T":
                 self._truncated(step)
             case "S":
                 self._sync(step.fd)
-            case _:
+            case "R" | "L" | "U" | "M" | "D":
                 self._named(step)
 
     def _opened(self, step: Step) -> None:
@@ -176,7 +213,7 @@ class Disk:
             return
         later = []
         for change in self._unsynced:
-            if path == change.folder:
+            if path in change.folders:
                 change.apply(self._names)
             else:
                 later.append(change)
@@ -189,6 +226,8 @@ class Disk:
                 self._change(Change("", old, None))
             case "U" | "D":
                 self._change(Change(old, "", None))
+            case "L":
+                self._change(Change("", new, self._seen[old]))
             case "R":
                 self._change(Change(old, new, self._seen[old]))
 
@@ -198,7 +237,7 @@ class Disk:
 
     def is_synchronous(self, step: Step) -> bool:
         """Return whether this write is durable when its call returns."""
-        return step.kind == "W" and step.fd in self._open and self._open[step.fd][2]
+        return step.kind in "WA" and step.fd in self._open and self._open[step.fd][2]
 
     @contextmanager
     def during(self, writes: list[Step]) -> Iterator[None]:
@@ -217,17 +256,55 @@ class Disk:
         names = dict(self._names)
         late: set[str] = set()
         for change in self._unsynced:
-            if change.folder in late or chance.random() >= keep:
-                late.add(change.folder)
+            if change.folders & late or chance.random() >= keep:
+                late |= change.folders
             else:
                 change.apply(names)
-        into.mkdir(parents=True)
+        write_tree(self._tree(names, chance, keep), into)
+
+    def after_losing(self, folders: Collection[str], *, data: bool) -> Tree:
+        """Return what is left if `folders` lose their unsynced names. `data` also loses unsynced bytes."""
+        names = dict(self._names)
+        for change in self._unsynced:
+            if change.folders.isdisjoint(folders):
+                change.apply(names)
+        return self._tree(names, random.Random(0), 0.0 if data else 1.0)
+
+    @property
+    def unsynced_folders(self) -> frozenset[str]:
+        return frozenset(folder for change in self._unsynced for folder in change.folders)
+
+    def durable(self) -> Tree:
+        """Return what is left if nothing survives that is not synced."""
+        return self.after_losing(self.unsynced_folders, data=True)
+
+    def extremes(self) -> Iterator[Tree]:
+        """Yield the states that show a missing sync without any luck.
+
+        The unsynced names are lost in no directory, in one, in all but one, or in all. In each case, the
+        unsynced bytes are lost, or they all survive.
+        """
+        everywhere = self.unsynced_folders
+        choices = {frozenset({folder}) for folder in everywhere} | {frozenset()}
+        for folders in choices | {everywhere - each for each in choices}:
+            yield self.after_losing(folders, data=True)
+            yield self.after_losing(folders, data=False)
+
+    def assert_is_complete(self) -> None:
+        """Check that the record leads to the real directory. Otherwise the recorder has missed a call."""
+        played = self._tree(self._seen, random.Random(0), 1.0)
+        real = read_tree(self._root)
+        # LMDB writes its lock file through a mapping.
+        names = {name for name in (*played, *real) if not name.endswith("lock.mdb")}
+        missed = [name for name in names if played.get(name, "missing") != real.get(name, "missing")]
+        assert not missed, f"the recorder has missed changes of {missed}"
+
+    def _tree(self, names: dict[str, File | None], chance: random.Random, keep: float) -> Tree:
+        tree: Tree = {".": None}
         for path in sorted(names):
-            target = into / Path(path).relative_to(self._root)
-            if not target.parent.is_dir():
-                continue  # the name of its directory was lost
+            name = Path(path).relative_to(self._root)
             file = names[path]
-            if file is None:
-                target.mkdir(exist_ok=True)
-            else:
-                target.write_bytes(file.after_a_cut(chance, keep))
+            if str(name.parent) in tree:  # otherwise the name of its directory was lost
+                tree[str(name)] = None if file is None else file.after_a_cut(chance, keep)
+        del tree["."]
+        return tree

@@ -8,12 +8,14 @@
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/aio_abi.h>
 #include <pthread.h>
 #include <stdarg.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/syscall.h>
 #include <sys/uio.h>
 #include <unistd.h>
 
@@ -25,19 +27,10 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 
 #define REAL(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
 
-static void put(const void *bytes, size_t length) {
-    static ssize_t (*real)(int, const void *, size_t);
-    if (!real) real = dlsym(RTLD_NEXT, "write");
-    if (real(log_fd, bytes, length) != (ssize_t)length) abort();
-}
-
 static void note(char op, int fd, int64_t number, const void *bytes, uint32_t length) {
     int32_t wide = fd;
-    put(&op, 1);
-    put(&wide, 4);
-    put(&number, 8);
-    put(&length, 4);
-    if (length) put(bytes, length);
+    struct iovec parts[] = {{&op, 1}, {&wide, 4}, {&number, 8}, {&length, 4}, {(void *)bytes, length}};
+    if (REAL(writev)(log_fd, parts, 5) != 17 + (ssize_t)length) abort();
 }
 
 static int below(const char *path) { return root && strncmp(path, root, strlen(root)) == 0; }
@@ -180,6 +173,55 @@ PWRITEV(pwritev64, off64_t)
 PWRITEV2(pwritev2, off_t)
 PWRITEV2(pwritev64v2, off64_t)
 
+/* The journal's asynchronous writes use syscall(2). Such a write is recorded when the process learns that it has
+ * completed, because nothing is promised before then. Its request and its buffer are still unchanged at that time. */
+long syscall(long number, ...) {
+    static long (*real)(long, ...);
+    if (!real) real = REAL(syscall);
+    long word[6];
+    va_list more;
+    va_start(more, number);
+    for (int i = 0; i < 6; i++) word[i] = va_arg(more, long);
+    va_end(more);
+    long done = real(number, word[0], word[1], word[2], word[3], word[4], word[5]);
+    for (long i = 0; number == SYS_io_getevents && i < done; i++) {
+        const struct io_event *event = (const struct io_event *)word[3] + i;
+        const struct iocb *request = (const struct iocb *)event->obj;
+        pthread_mutex_lock(&lock);
+        if (is_ours(request->aio_fildes) && event->res > 0)
+            note('A', request->aio_fildes, request->aio_offset, (const void *)request->aio_buf, event->res);
+        pthread_mutex_unlock(&lock);
+    }
+    return done;
+}
+
+/* The recorder cannot see what the kernel copies. After this error, Python copies with read and write. */
+#define REFUSED(name)      \
+    ssize_t name(void) {   \
+        errno = ENOSYS;    \
+        return -1;         \
+    }
+REFUSED(sendfile)
+REFUSED(sendfile64)
+
+/* Imitate the command of macOS that syncs a file and then empties the drive's cache. */
+#define F_FULLFSYNC 51
+#define FCNTL(name)                                              \
+    int name(int fd, int command, ...) {                         \
+        va_list more;                                            \
+        va_start(more, command);                                 \
+        void *argument = va_arg(more, void *);                   \
+        va_end(more);                                            \
+        if (command != F_FULLFSYNC) return REAL(name)(fd, command, argument); \
+        int done = fsync(fd);                                    \
+        pthread_mutex_lock(&lock);                               \
+        if (is_ours(fd) && done == 0) note('F', fd, 0, NULL, 0); \
+        pthread_mutex_unlock(&lock);                             \
+        return done;                                             \
+    }
+FCNTL(fcntl)
+FCNTL(fcntl64)
+
 #define PLAIN(name, parameters, call, op, number)                \
     int name parameters {                                        \
         pthread_mutex_lock(&lock);                               \
@@ -210,6 +252,8 @@ static int named(char op, const char *from, const char *to, int done) {
         return done;                                             \
     }
 NAMED(rename, (const char *from, const char *to), REAL(rename)(from, to), 'R', from, to)
+NAMED(link, (const char *from, const char *to), REAL(link)(from, to), 'L', from, to)
+NAMED(linkat, (int at, const char *from, int to_at, const char *to, int flags), REAL(linkat)(at, from, to_at, to, flags), 'L', from, to)
 NAMED(unlink, (const char *path), REAL(unlink)(path), 'U', path, NULL)
 NAMED(mkdir, (const char *path, mode_t mode), REAL(mkdir)(path, mode), 'M', path, NULL)
 NAMED(rmdir, (const char *path), REAL(rmdir)(path), 'D', path, NULL)

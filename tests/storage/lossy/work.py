@@ -6,6 +6,7 @@ a mark goes into the record. It has the last durable entry of NODE and the diges
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import random
@@ -14,7 +15,9 @@ from pathlib import Path
 
 from ironkv.cli.offline import compact
 from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.raft.messages import Persist
 from ironkv.state.keyspace import slot_codec
+from ironkv.storage.io_thread import Done
 from tests.node.virtual import Client, Cluster, VirtualNode
 from tests.replication.test_recovery import TAIL, talk
 
@@ -32,11 +35,32 @@ class Marks:
         os.write(self._file, json.dumps(mark).encode())
 
 
+def write_asynchronously(node: VirtualNode) -> None:
+    """Give the node's journal a real event loop, so that small writes take the path of a real node."""
+    writer = node.persistence.writer
+    loop = asyncio.new_event_loop()
+    writer.attach_loop(loop)
+    start = writer.write
+
+    def write(persist: Persist, done: Done) -> None:
+        ended: asyncio.Future[BaseException | None] = loop.create_future()
+
+        def end(error: BaseException | None) -> None:
+            loop.call_soon_threadsafe(ended.set_result, error)
+
+        start(persist, end)
+        done(None if writer.has_written() else loop.run_until_complete(ended))
+
+    writer.write = write  # type: ignore[method-assign]
+
+
 def serve(cluster: Cluster, marks: Marks, chance: random.Random) -> None:
     """Run one node with writes, snapshots, trims and restarts."""
-    for _ in range(4):
+    for start in range(4):
         cluster.boot("node1")
         node = cluster.nodes["node1"]
+        if start != 1:  # once, the journal's thread does all writes, as on a system without Linux AIO
+            write_asynchronously(node)
         cluster.advance(100)
         for turn in range(12):
             talk(node.client(), chance)
@@ -54,6 +78,7 @@ def install(cluster: Cluster, marks: Marks, chance: random.Random) -> None:
     """Send a follower a snapshot twice, and let it continue."""
     leader = cluster.boot().elect("node1")
     follower = cluster.nodes["node2"]
+    write_asynchronously(follower)
     for _ in range(2):
         cluster.isolate(follower.id)
         for _ in range(20):
@@ -73,6 +98,7 @@ def fold(cluster: Cluster, marks: Marks, chance: random.Random) -> None:
     """Compact the directory of a stopped node."""
     cluster.boot("node1")
     node = cluster.nodes["node1"]
+    write_asynchronously(node)
     cluster.advance(100)
     client: Client = node.client()
     for _ in range(20):
