@@ -1459,6 +1459,13 @@ PLANTS: Final = (
         LONE_FOUNDER,
     ),
     Plant(
+        "lone founder: members add stops another cluster",
+        "replication/divergence/lone_founder.py",
+        "core.configuration.electors",
+        "core.configuration.everybody",
+        LONE_FOUNDER,
+    ),
+    Plant(
         "lone founder: a cluster that has had members exits",
         "replication/divergence/lone_founder.py",
         "index == FOUNDING_INDEX",

@@ -77,6 +77,18 @@ def test_it_keeps_serving_without_the_whole_proof(cluster: Cluster, difference: 
     assert_keeps_serving(cluster, founder)
 
 
+@pytest.mark.usefixtures("leader")
+@pytest.mark.parametrize("option", ["", "STANDBY"])
+def test_adding_the_node_of_another_cluster_does_not_stop_it(cluster: Cluster, option: str) -> None:
+    founder = replace_node1(cluster)
+    operator = cluster.nodes[cluster.nodes["node2"].core.leader].client()
+    assert operator.ask("RAFT REMOVE node1") == [b"OK"]
+    host, port, cluster_port = founder.group.address_book.own
+    assert operator.ask(f"RAFT ADD node1 {host} {port} {cluster_port} {option}") == [b"OK"]
+    cluster.heal(lose=True)
+    assert_keeps_serving(cluster, founder)
+
+
 def test_member_ignores_the_claim_of_its_own_cluster(cluster: Cluster, leader: VirtualNode) -> None:
     follower = cluster.followers()[0]
     claim = [messages.CLAIM, leader.links.cluster_id, *follower.group.address_book.own]

@@ -9,11 +9,14 @@ The node exits and keeps its files only if all of this holds:
 
 - The node has founded its cluster alone, in this data directory, and the members have never changed. A
   restored or recovered cluster therefore never exits, because its operator has chosen it over the old one.
-- The leader of another cluster with the same name and secret lists the node's id and address as a member.
+- The leader of another cluster with the same name and secret lists the node's id and address as a voter.
 - A majority has just confirmed that leader, so the leader is not a forgotten node with an old list.
 
-A leader cannot see that a member belongs to another cluster, because that member does not answer. So the
-leader sends its claim to each connected member that has not acknowledged any entry. All others ignore it.
+A learner proves nothing. If an operator gives `members add` the address of another, healthy cluster, that
+cluster's node is listed as a learner. It never becomes a voter, because it never acknowledges an entry.
+
+A leader cannot see that a voter belongs to another cluster, because that voter does not answer. So the
+leader sends its claim to each connected voter that has not acknowledged any entry. All others ignore it.
 """
 
 from __future__ import annotations
@@ -39,14 +42,15 @@ class LoneFounder:
         group.channel.on((messages.CLAIM,), self._on_claim)
         group.cron.every(CLAIM_EVERY_S, self._confirm_leadership)
 
-    def _silent_members(self) -> list[str]:
-        """Return the connected members that have acknowledged nothing; none unless this node leads."""
+    def _silent_voters(self) -> list[str]:
+        """Return the connected voters that have acknowledged nothing; none unless this node leads."""
         group = self._group
         followers = group.driver.core.followers
-        return [peer for peer in group.reachable() if peer in followers and not followers[peer].match]
+        silent = [peer for peer in group.reachable() if peer in followers and not followers[peer].match]
+        return [peer for peer in silent if peer in group.driver.core.configuration.electors]
 
     def _confirm_leadership(self) -> None:
-        if not self._is_confirming and self._silent_members():
+        if not self._is_confirming and self._silent_voters():
             self._is_confirming = True
             self._group.confirm(self._send_claims)
 
@@ -56,7 +60,7 @@ class LoneFounder:
             return
         group = self._group
         members = group.address_book.addresses
-        for peer in self._silent_members():
+        for peer in self._silent_voters():
             if peer in members:
                 group.channel.send(peer, [messages.CLAIM, group.links.cluster_id, *members[peer]])
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from ironkv.errors import FatalError
     from tests.sim.whole.cluster import Cluster
 
-GAPS: Final = ("other address", "other secret", "restored", "had members", "removed", "no majority")
+GAPS: Final = ("other address", "other secret", "restored", "had members", "removed", "added", "no majority")
 """Ways in which the proof can be incomplete."""
 EXIT_MS: Final = 3_000.0
 """Time within which the node must exit, while the first cluster's disks work."""
@@ -76,13 +76,18 @@ def run(cluster: Cluster, chance: Random, gap: str) -> None:
     address = lost.process.address_book.own
     if not gap and dict(members.addresses).get(lost.name, address) != address:
         gap = "other address"  # `membership.added` sometimes gives a member an address that is not its own
+    if not gap and lost.name not in members.electors:
+        gap = "learner"
     cluster.tell(f"the machine of {lost.name} is replaced; the gap in the proof is {gap or 'none'}")
     lost.crash()
     lost.beyond_help = "it is replaced"
     founder = _found(cluster, lost, gap, chance)
     (leader,) = cluster.leaders()
-    if gap == "removed":
+    if gap in ("removed", "added"):
         must(_ask(leader, [b"RAFT", b"REMOVE", lost.name.encode()]) == b"OK", f"{lost.name} is not removed")
+    if gap == "added":  # by an operator who has mistaken the second cluster for an empty node
+        words = [b"RAFT", b"ADD", *(str(each).encode() for each in (lost.name, *address))]
+        must(_ask(leader, words) == b"OK", f"{lost.name} is not added")
     tcp = Tcp(cluster, chance)
     until = world.now + EXIT_MS
     if gap == "no majority":
