@@ -31,6 +31,7 @@ from ironkv.errors import CommandError, ReplyError
 from ironkv.resp.doubles import format_float
 from ironkv.resp.replies import OK, ByProtocol, Reply
 from ironkv.state.lua.conversion import ToLua, error_of, read_written, room_for, short_array
+from ironkv.state.lua.varargs import split_parameters
 
 log = logging.getLogger(__name__)
 
@@ -63,8 +64,6 @@ One string can take a millisecond: Lua hashes only some of its bytes, and compar
 """
 MATCH_STEPS: Final = 10_000_000
 """Steps that a pattern may need at worst in Lua's own matcher, which nothing can interrupt: about 0.1 s."""
-WORDS_PER_POLL: Final = 2_000
-"""Words of a source text that are scanned between two polls."""
 
 _NO_MEMORY: Final = "OOM not enough memory for this script or its reply; nothing was done"
 
@@ -81,14 +80,6 @@ _OK, _ABORTED, _BAD_ARGUMENT, _ERROR, _LONG, _ARRAY = 0.5, 1.5, 2.5, 3.5, 4.5, 5
 """Numbers before unusual replies, as in redis_api.lua. No command returns such a number to Lua."""
 _DIGITS: Final = {number: b"%d" % number for number in range(-1, 10)}
 _LEVELS: Final = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
-_blanks_and_strings = re.compile(
-    rb"""\s+|--\[(=*)\[.*?(?:\]\1\]|\Z)|--[^\r\n]*|\[(=*)\[.*?(?:\]\2\]|\Z)"""
-    rb"""|"[^"]*+"?|'[^']*+'?""",
-    re.DOTALL,
-)
-"""Matches white space, comments and strings in a text without escaped quotes."""
-_function_heads = re.compile(rb"\bfunction\b[\w .:]*+(\((?:[^(),]*+,){3}[^()]*?, ?\.\.\.)?").finditer
-"""Finds `function` and its name. Group 1 is set if more than 3 parameters and `...` follow."""
 _returned_call = re.compile(rb"\breturn\s+[\w.:]+\s*\(.{0,100}")
 
 
@@ -366,7 +357,7 @@ class Interpreter:
             b"place_of_return": self._place_of_return,
             b"set_resp": partial(setattr, self, "_proto"),
             b"sha1": lambda text: hashlib.sha1(text, usedforsecurity=False).hexdigest().encode(),
-            b"has_long_parameters": lambda text: _has_long_parameters(text, self._poll),
+            b"split_parameters": lambda text: split_parameters(text, self._poll),
             b"seed": lambda: randbits(32),
             b"log": self._add_line,
             b"bits": _bits,
@@ -485,28 +476,6 @@ def _abort_on_panic(runtime: Any) -> None:
 @lru_cache(4)  # a script may need them for each of its errors
 def _returned_calls(source: bytes) -> list[re.Match[bytes]]:
     return list(islice(_returned_call.finditer(source), 1_000))
-
-
-def _has_long_parameters(text: bytes, must_end: Callable[[], bool] = lambda: False) -> bool | None:
-    """Return whether Lua source text defines a function with more than 3 named parameters followed by `...`.
-
-    Such a script must be rejected because of CVE-2014-5461: Lua 5.1 reserves no stack space for these
-    parameters, so a call that omits them writes beyond the stack. Up to three still fit.
-
-    The scan takes linear time for any text. It calls `must_end` regularly, and stops with the result None if
-    that returns True.
-    """
-    for escape in (b"\\\\", b'\\"', b"\\'"):
-        text = text.replace(escape, b"__")
-    code = bytearray()  # `re.sub` would keep all pieces, which can take ninety times the text
-    end = 0
-    for count, skipped in enumerate(_blanks_and_strings.finditer(text), 1):
-        if count % WORDS_PER_POLL == 0 and must_end():
-            return None
-        code += text[end : skipped.start()] + b" "
-        end = skipped.end()
-    code += text[end:]
-    return any(head[1] for head in _function_heads(code))
 
 
 def _no_attribute(obj: object, name: object, is_setting: bool) -> object:

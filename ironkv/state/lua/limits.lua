@@ -133,9 +133,7 @@ local function compile(text, name)
   end
   need(#text / 1024 * 32)
   if text:find("...", 1, true) then
-    local has_long_parameters = host.has_long_parameters(text)
-    if has_long_parameters == nil then stop() end
-    if has_long_parameters then return nil, "more than 3 parameters before '...' are not supported" end
+    text = host.split_parameters(text) or stop() -- see varargs.py
   end
   local at = 1
   local f, problem = load(function()

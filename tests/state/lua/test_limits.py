@@ -14,12 +14,7 @@ import pytest
 
 from ironkv.errors import CommandError
 from ironkv.resp.replies import Reply
-from ironkv.state.lua.interpreter import (
-    ARGUMENT_BYTES,
-    MEMORY_BYTES,
-    Interpreter,
-    _has_long_parameters,
-)
+from ironkv.state.lua.interpreter import ARGUMENT_BYTES, MEMORY_BYTES, Interpreter
 from tests.profiles import in_turn
 from tests.state.lua.callers import MANY, Echo, Ended, run
 from tests.state.lua.hostile import SCRIPTS
@@ -296,21 +291,6 @@ def test_a_script_thread_does_not_block_a_busy_one() -> None:
     assert outcomes == [7, "ended"]
     assert turns > 1_000
     assert run(interpreter, "return 1") == 1, "in this thread again"
-
-
-@pytest.mark.parametrize(
-    ("text", "is_long"),
-    [
-        (rb"function t.f(a, b, c, d, ...) end", True),
-        (rb"function f(a, b, c, ...) end", False),
-        (rb"function f(a, b, c, d, e) g(1, ...) end", False),
-        (rb"s = '\\' function f(a, b, --[[ ) ]] c, d, ...) end", True),
-        (rb's = "\"" function f(a, b, c, d, ...) end', True),
-        (rb's = "\" function f(a, b, c, d, ...) end"', False),
-    ],
-)
-def test_long_parameter_lists_are_found_only_in_code(text: bytes, is_long: bool) -> None:
-    assert _has_long_parameters(text) is is_long
 
 
 @pytest.mark.parametrize(
