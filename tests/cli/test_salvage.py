@@ -360,3 +360,10 @@ def test_random_bits_of_each_file(copy: OnlyCopy) -> None:
                 raise
             flip(copy.path / name, at, bit)
     print(outcomes)
+
+
+def test_directory_without_snapshots_has_lost_nothing(make_cluster: Maker, capsys: Captured) -> None:
+    copy = OnlyCopy(make_cluster(1), capsys)
+    shutil.rmtree(copy.path / "snapshots")
+    assert copy.run("dump", "--accept-loss") == 0, copy.err
+    assert copy.recover("--accept-loss") == "right"

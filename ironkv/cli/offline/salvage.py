@@ -79,6 +79,8 @@ class SalvagedNode(OfflineNode):
 
     def _open_snapshots(self, opened: ExitStack) -> SnapshotStore | None:
         """Open the snapshots. If that fails, return None, so that the journal can still be read."""
+        if not (self.path / "snapshots" / DATA).exists():
+            return None
         try:
             path = self._readable("snapshots", SNAPSHOT_TABLES, opened)
             return SnapshotStore(path, readonly=True, accept_loss=True)
