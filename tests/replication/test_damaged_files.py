@@ -320,3 +320,19 @@ def test_damaged_refetch_file_still_keeps_the_node_from_serving(make_cluster: Ma
     cluster.crash(NODE)
     (cluster.path / NODE / "refetch").write_bytes(content)
     assert cluster.boot(NODE).nodes[NODE].persistence.refetching.active
+
+
+@pytest.mark.system
+def test_missing_write_ahead_log_is_named_although_the_snapshot_is_ahead_too(make_cluster: Maker) -> None:
+    cluster = make_cluster(1).boot()
+    node = cluster.elect()
+    for number in range(5):
+        node.client().ask(f"SET key {number}")
+    node.persistence.begin()
+    cluster.advance(1_000)
+    cluster.crash(NODE)
+    (cluster.path / NODE / WAL).unlink()
+    with pytest.raises(FatalError, match=f"{WAL} is missing"):
+        OfflineNode(cluster.path / NODE)
+    with pytest.raises(FatalError, match=f"{WAL} is missing"):
+        cluster.boot(NODE)

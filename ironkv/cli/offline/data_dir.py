@@ -105,7 +105,7 @@ class OfflineNode(DataSource):
     def _find_loss(self) -> str | None:
         """Return the evidence that the journal has lost writes, or None if there is none."""
         mismatch = find_mismatch(self.journal, self.snapshots) if self.snapshots is not None else None
-        return mismatch or self.journal.loss
+        return self.journal.loss or mismatch  # a mismatch may be just the result of that loss
 
     def ancestry(self) -> Ancestry:
         """Return the earlier clusters from which this directory's data comes (`storage.origins`).

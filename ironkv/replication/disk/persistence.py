@@ -133,7 +133,7 @@ class Persistence:
             raise
         loss = self.journal.loss
         is_empty = self.journal.hard is None
-        self.mismatch = None if is_empty else find_mismatch(self.journal, self.snapshots) or loss
+        self.mismatch = None if is_empty else loss or find_mismatch(self.journal, self.snapshots)
         """Reason why the journal has lost writes, or is not the one of the newest snapshot; or None."""
         missing = is_empty and (self.snapshots.newest is not None or loss is not None)
         if missing or (self.mismatch and settings.snapshot.load_index):
