@@ -309,3 +309,16 @@ def test_sizes_agree_with_du_also_through_a_link(
     assert (facts["bytes_before"], facts["bytes_after"]) == (before, du())
     assert main(["compact", str(link)]) == 0
     assert capsys.readouterr().out == f"{link}: nothing to reclaim\n"
+
+
+@pytest.mark.system
+def test_a_compaction_that_frees_no_space_does_not_say_that_there_was_nothing_to_do(
+    builder: Builder, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    builder.write("SET a 1")
+    path = builder.stop()
+    monkeypatch.setattr("ironkv.cli.offline.compact.disk_usage", lambda path: 500)
+    assert main(["compact", str(path)]) == 0
+    sizes, compacted = capsys.readouterr().out.splitlines()
+    assert sizes == f"{path}: 500 B before, 500 B after"
+    assert compacted.startswith("compacted up to entry 1")

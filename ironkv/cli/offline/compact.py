@@ -135,8 +135,10 @@ def run(options: argparse.Namespace) -> int:
         line(f"{path}: {size(before)}, of which {size(free)} is unused")
         line(f"would replace the log up to entry {compacted:,} with a snapshot, and keep {rest} in the log")
     else:
-        sizes = f"{size(before)} before, {size(after)} after"
-        line(f"{path}: {sizes if has_shrunk else 'nothing to reclaim'}")
+        if has_shrunk or replaced > 0:
+            line(f"{path}: {size(before)} before, {size(after)} after")
+        else:
+            line(f"{path}: nothing to reclaim")
         if replaced > 0:
             line(f"compacted up to entry {compacted:,}, kept {rest} in the log; data digest {digest}")
     if wal and (has_shrunk or options.dry_run) and compacted and not options.json:
