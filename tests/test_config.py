@@ -503,6 +503,10 @@ def test_a_wrong_flag_is_refused(flags: str, message: str) -> None:
     assert refusal(flags.split()) == message
 
 
+def test_a_directory_in_latin_1_is_refused_with_the_real_reason() -> None:
+    assert refusal(["--dir", "caf\udce9"]).endswith("(--dir): must be valid UTF-8")
+
+
 def test_version_and_help_are_printed(capsys: pytest.CaptureFixture[str]) -> None:
     for flag, said in (("--version", f"ironkv {__version__}"), ("--help", "--cluster-port PORT")):
         assert serve([flag], "ironkv serve") == 0

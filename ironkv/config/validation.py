@@ -107,6 +107,8 @@ class Validator:
             return [self.convert(each, item, (*path, place)) for place, each in enumerate(value)]
         try:
             return msgspec.convert(_parsed(value, kind), kind, strict=False)
+        except UnicodeError:  # the bytes of an option or a variable, such as a file name in Latin-1
+            self.problems.append(Problem(path, "must be valid UTF-8", value))
         except ValueError:
             self.problems.append(Problem(path, f"must be {_allowed(kind, path)}", value))
 
@@ -139,7 +141,7 @@ def _parsed(value: object, kind: Any) -> object:
     if not isinstance(value, str):
         return value
     text = value.strip()
-    text.encode()  # raises if a variable of the environment is not UTF-8
+    text.encode()  # raises UnicodeError if an option or a variable of the environment is not UTF-8
     if IS_SIZE in get_args(kind):
         match = _size_of(text.lower())
         if match is None or match[2] not in UNITS:

@@ -154,7 +154,7 @@ def _go_first(file: Path, pipe: int) -> None:
 
 def _walk(path: Path, pipe: int) -> None:
     unreported = 0
-    with lmdb.open(str(path), max_dbs=TABLES_MAX, readonly=True, lock=False, create=False) as environment:
+    with lmdb.open(bytes(path), max_dbs=TABLES_MAX, readonly=True, lock=False, create=False) as environment:
         with environment.begin() as txn:
             names = list(txn.cursor().iternext(values=False))
         for name in names:

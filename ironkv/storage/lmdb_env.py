@@ -53,7 +53,7 @@ def open_env(
     with nullcontext(path) if readonly else _with_lock_in_memory(path) as directory:
         try:
             environment = lmdb.open(
-                str(directory), map_size=map_size, max_dbs=len(tables), subdir=True, max_spare_txns=4,
+                bytes(directory), map_size=map_size, max_dbs=len(tables), subdir=True, max_spare_txns=4,
                 max_readers=126, readonly=readonly, lock=not readonly, create=False,
             )  # fmt: skip
         except lmdb.Error as error:
@@ -130,7 +130,7 @@ def _make(path: Path, map_size: int, tables: tuple[bytes, ...], *, in_place: boo
     # LMDB would map a sparse file, and on a full disk its first write there would crash the process (SIGBUS).
     (temporary / "lock.mdb").write_bytes(bytes(LOCK_BYTES))
     check_mappable(temporary / "lock.mdb")
-    with lmdb.open(str(temporary), map_size=map_size, max_dbs=len(tables), lock=False) as environment:
+    with lmdb.open(bytes(temporary), map_size=map_size, max_dbs=len(tables), lock=False) as environment:
         for table in tables:
             environment.open_db(table)
         environment.sync(True)

@@ -68,7 +68,7 @@ def copy_readable(file: Path, tables: tuple[bytes, ...], into: Path) -> None:
     be written.
     """
     map_size = 4 * file.stat().st_size + (1 << 20)
-    with lmdb.open(str(into), map_size=map_size, max_dbs=len(tables), sync=False, lock=False) as copy:
+    with lmdb.open(bytes(into), map_size=map_size, max_dbs=len(tables), sync=False, lock=False) as copy:
         for name in tables:
             with copy.begin(write=True, db=copy.open_db(name)) as txn:
                 for key, record in read_table(file, name):

@@ -7,6 +7,7 @@ files check that the real LMDB keeps its promises under kill -9 (tests/storage).
 
 from __future__ import annotations
 
+import os
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator
 from errno import EIO
@@ -280,8 +281,8 @@ class Lmdb:
     def high_water_mark(self, journal: Path) -> HighWaterMark:
         return HighWaterMark(self._disk_of(journal), journal)
 
-    def open(self, path: str, **options: Any) -> Environment:
-        where = Path(path)
+    def open(self, path: bytes, **options: Any) -> Environment:
+        where = Path(os.fsdecode(path))
         if (where / "data.mdb").is_symlink():  # the directory with the lock file in memory
             where = (where / "data.mdb").readlink().parent
         where.mkdir(parents=True, exist_ok=True)
