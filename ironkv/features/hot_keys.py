@@ -1,6 +1,6 @@
 """Estimates which keys are requested most often, for the web console.
 
-Counting every request would be too slow. So on each timer tick, the node samples one request from the next
+Counting every request would be too slow. So on each timer tick, the node samples a few requests from the next
 *chunk*, which is the list of requests that one read from a client's socket has delivered.
 """
 
@@ -22,6 +22,8 @@ KEPT: Final = 500
 KEYS_MAX: Final = 8
 """Maximum number of keys counted per command."""
 NAME_MAX: Final = 256
+SAMPLED_MAX: Final = 16
+"""Maximum number of requests counted per chunk."""
 FADING: Final = 0.995
 """Factor for all counts per sample. At 20 samples a second, a count halves in seven seconds."""
 
@@ -52,17 +54,21 @@ class HotKeys(Feature):
         return requests
 
     def sample(self, database: int, requests: list[Args]) -> None:
-        """Count the keys of one random request, weighted by the number of requests."""
-        args = self._random.choice(requests)
-        try:
-            keys = find(args).key_args(args)
-        except (CommandError, IndexError, ValueError):
-            return
+        """Count the keys of some random requests of a chunk.
+
+        Each of these requests counts once. If it stood for the rest of its chunk, a key that a pipeline of
+        1,000 SETs has written once would seem hotter than a key that was read 100 times.
+        """
         self._weight /= FADING
         counts = self._counts
-        for key in keys[:KEYS_MAX]:
-            name = database, bytes(key[:NAME_MAX])
-            counts[name] = counts.get(name, 0.0) + self._weight * len(requests)
+        for args in self._random.sample(requests, min(len(requests), SAMPLED_MAX)):
+            try:
+                keys = find(args).key_args(args)
+            except (CommandError, IndexError, ValueError):
+                continue
+            for key in keys[:KEYS_MAX]:
+                name = database, bytes(key[:NAME_MAX])
+                counts[name] = counts.get(name, 0.0) + self._weight
         if len(counts) > 2 * KEPT or self._weight > 1e100:
             self._counts = {key: count / self._weight for key, count in self._top(KEPT)}
             self._weight = 1.0
@@ -71,6 +77,9 @@ class HotKeys(Feature):
         return nlargest(maximum, self._counts.items(), key=itemgetter(1))
 
     def hottest(self, maximum: int = 10) -> list[tuple[int, bytes, float]]:
-        """Return (database, key, share of the sampled accesses), hottest key first."""
-        total = sum(self._counts.values()) or 1
-        return [(database, key, count / total) for (database, key), count in self._top(maximum)]
+        """Return (database, key, share of the sampled accesses), hottest key first.
+
+        A key is left out unless it counts more than one new sample, so it was requested at least twice.
+        """
+        total = sum(self._counts.values())
+        return [(*name, count / total) for name, count in self._top(maximum) if count > self._weight]

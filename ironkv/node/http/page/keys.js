@@ -71,7 +71,7 @@ function drawAnalysis({ nodes, mine }) {
   fill(byId("prefixes"), [["Prefix", "code"], ["Keys", "number"], ["Mean size", "number"], ["Memory", "number"], ["", "rest"]],
     prefixes.map((each) => [filter(atob(each.prefix)), about(count(each.keys)), size(each.bytes / each.keys), about(size(each.bytes)), bar(each.bytes / prefixes[0].bytes, "long")]), empty);
   fill(byId("biggest"), [["Memory", "number"], ["Key", "code rest wrap"]], biggest.map((each) => [size(each.bytes), link(each)]), empty);
-  fill(byId("hottest"), [["Accesses", "number"], ["Key", "code rest wrap"]], hottest.map((each) => [percent(each.share), link(each)]), "No recent requests");
+  fill(byId("hottest"), [["Accesses", "number"], ["Key", "code rest wrap"]], hottest.map((each) => [percent(each.share), link(each)]), "No key is requested often");
 }
 
 export function draw(state) {
