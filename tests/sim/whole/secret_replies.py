@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Any, Final
 
+from ironkv.state.machine.receipts import WITHHELD
 from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.whole.callers import Request
@@ -71,7 +72,8 @@ class AskingClient(SoleWriter):
     def _check(self, command: list[bytes], reply: Any) -> None:
         if command in ASKING:
             return
-        must(not is_error(reply, "administrative"), f"{self.name} is told {reply} for {command}")
+        # `checks` judges the error for a reply that is not kept, which tight limits allow.
+        must(not is_error(reply, str(WITHHELD)), f"{self.name} is told {reply} for {command}")
         if command == WRITE and not isinstance(reply, Error):
             must(reply > self._count, f"{self.name} is told {reply} after {self._count}")
             self._count = reply
