@@ -33,9 +33,9 @@ TLS_OPTIONS: Final = {
 DIR_HELP: Final = "directory of a cluster from `ironkv cluster start`, in place of the addresses"
 MEMORY_MIN: Final = 32 << 20
 FILES_PER_CLIENT: Final = 100
-"""File descriptors per client that the proxy requests from the system: enough for a subscriber at 33 shards.
+"""File descriptors per client that the proxy requests from the system: enough for a subscriber at 49 shards.
 
-A client needs one descriptor for its own connection, and up to three for each shard. The number is generous
+A client needs one descriptor for its own connection, and up to two for each shard. The number is generous
 because shards may be added while the proxy runs, and an unused limit costs nothing.
 """
 

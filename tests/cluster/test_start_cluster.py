@@ -316,36 +316,6 @@ def test_restart_of_the_proxy_refuses_no_connection(script: Script) -> None:
         main(["cluster", "stop", "--dir", str(directory)])
 
 
-def report_subscribers_at_risk(proxy: Client, count: int) -> None:
-    """Send the report with which a proxy polls a node."""
-    report = (
-        f"id={1:016x},name=p,version=1,clients=1,maxclients=9,uptime=60,leaderless=0,stopping=0,"
-        f"abandoning=0,abandoned_ago=60,cpu=1,cpu_sustained=1,subscribers_at_risk={count}"
-    )
-    proxy.call("IRONKV", "LEADER", "", report, "")
-
-
-@pytest.mark.system
-def test_rolling_restart_stops_no_node_while_subscribers_are_at_risk(
-    script: Script, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The proxy may still be busy with a node that has stopped before the rolling restart."""
-    script.cluster.start()
-    pids = script.pids()
-    lifecycle._wait_until_ready(script.cluster)
-    monkeypatch.setattr(lifecycle, "START_TIMEOUT", 1.0)
-    directory = ClusterDirectory(script.cluster.directory)
-    cluster = directory.open()
-    with script.cluster.wait_for_leader().connect() as proxy, ThreadPoolExecutor(1) as pool:
-        report_subscribers_at_risk(proxy, 1)
-        restart = pool.submit(lifecycle.restart_in_turn, directory, cluster, cluster.nodes, lifecycle.GRACE_S)
-        while not restart.done():
-            report_subscribers_at_risk(proxy, 1)
-            time.sleep(0.05)
-    assert script.pids() == pids
-    assert "have not connected 1 of their subscribers" in str(restart.exception())
-
-
 @pytest.mark.system
 def test_rolling_restart_names_the_node_that_gives_no_status(
     script: Script, monkeypatch: pytest.MonkeyPatch
@@ -357,32 +327,6 @@ def test_rolling_restart_names_the_node_that_gives_no_status(
     monkeypatch.setattr(lifecycle, "START_TIMEOUT", 0.0)
     with pytest.raises(Refused, match="got no status from node3"):
         lifecycle._wait_until_ready(script.cluster)
-
-
-@pytest.mark.system
-def test_rolling_restart_waits_as_long_as_the_subscribers_at_risk_become_fewer(
-    script: Script, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    script.cluster.start()
-    with script.cluster.wait_for_leader().connect() as proxy:
-        remaining = [*range(10)]
-        report_subscribers_at_risk(proxy, 10)
-        clock = SimpleNamespace(
-            monotonic=lambda: -len(remaining) * lifecycle.START_TIMEOUT / 2,
-            sleep=lambda seconds: report_subscribers_at_risk(proxy, remaining.pop()),
-        )
-        monkeypatch.setattr(lifecycle, "time", clock)
-        lifecycle._wait_for_subscribers(script.cluster)
-    assert not remaining
-
-
-@pytest.mark.system
-def test_rolling_restart_names_the_node_that_cannot_report_on_the_proxies(
-    script: Script, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(lifecycle, "START_TIMEOUT", 0.0)
-    with pytest.raises(Refused, match=r"node3 does not answer INFO \(.*refused"):
-        lifecycle._wait_for_subscribers(script.cluster)
 
 
 @pytest.mark.system

@@ -54,7 +54,7 @@ class QueueLibrary(NamedTuple):
 EXPIRED_LOCK: Final = ("Missing lock for job", "could not renew lock for job")
 """What BullMQ says after an outage of more than 30 s."""
 LOST_SUBSCRIPTION: Final = ("Connection to broker lost",)
-"""What Celery says when the proxy has lost all nodes, and so has disconnected its subscribers."""
+"""What Celery says when the proxy has disconnected its subscriber."""
 LIBRARIES: Final = (
     QueueLibrary(
         "BullMQ", "bullmq_jobs.cjs", workers=1, in_hand=1, repeats_after=EXPIRED_LOCK, keeps_completed=True

@@ -7,10 +7,6 @@ from typing import Any
 
 import pytest
 
-from ironkv.admin.client.connection import info
-from ironkv.admin.diagnosis import proxy_checks
-from ironkv.admin.diagnosis.findings import Level
-from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.features.connection_restore import ConnectionRestore, Restoring
 from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
 from ironkv.features.scripts.busy import BusyScript
@@ -240,12 +236,12 @@ def test_a_crowd_of_subscribers_replaces_its_links_with_one_handshake_each(
     cluster: Cluster, proxy: VirtualProxy
 ) -> None:
     crowd = [proxy.client().send("SUBSCRIBE news") for _ in range(30)]
-    proxy.handshake_s = 0.4
+    proxy.handshake_s = 0.2
     before = len(proxy.ends)
-    proxy.kill("node1")
-    cluster.advance(14_000)
-    assert len(proxy.ends) - before == len(crowd)
-    assert subscription_link_count(cluster) == 2 * len(crowd)
+    proxy.fail_over()
+    cluster.advance(20_000)
+    assert len(proxy.ends) - before == 2 * len(crowd)  # a request link and a subscription link
+    assert subscription_link_count(cluster) == len(crowd)
 
 
 @pytest.mark.parametrize("change", ["SUBSCRIBE result", "UNSUBSCRIBE news"])
@@ -257,15 +253,15 @@ def test_no_change_of_subscriptions_waits_behind_the_handshakes_of_a_crowd(
     subscriber = crowd[-1]
     subscriber.take()
     proxy.handshake_s = 0.02
-    proxy.kill(max(cluster.followers(), key=lambda node: len(proxy.ends_to(node.id))).id)
-    cluster.advance(100)
+    proxy.fail_over()
     subscriber.send(change)
     app.send("SET k v")
-    cluster.advance(300)
+    cluster.advance(800)
     assert app.take() == [b"OK"]
     assert len(subscriber.take()) == 1
-    cluster.advance(3_000)
-    assert subscription_link_count(cluster) == 2 * len(crowd)
+    assert subscription_link_count(cluster) < len(crowd)
+    cluster.advance(6_000)
+    assert subscription_link_count(cluster) == len(crowd)
 
 
 def test_idle_links_without_tls_take_turns_until_the_node_answers(
@@ -273,13 +269,16 @@ def test_idle_links_without_tls_take_turns_until_the_node_answers(
 ) -> None:
     crowd = [proxy.client().send("SUBSCRIBE news") for _ in range(20)]
     before = len(proxy.ends_to("node3"))
+    proxy.connect_s = 0.01
+    cluster.elect("node3")
+    while proxy.proxy.shards.first.term != cluster.leader().driver.core.term:
+        cluster.advance(5)
     cluster.nodes["node3"].pause()
-    proxy.kill("node1")
-    cluster.advance(400)
+    cluster.advance(100)
     assert len(proxy.ends_to("node3")) - before == link_queue.IDLE_MAX
     cluster.nodes["node3"].resume()
     cluster.advance(100)
-    assert subscription_link_count(cluster) == 2 * len(crowd)
+    assert subscription_link_count(cluster) == len(crowd)
 
 
 def writers_in_a_failover(proxy: VirtualProxy, count: int) -> list[Application]:
@@ -517,72 +516,6 @@ def test_a_proxy_that_stops_completes_a_pipeline_before_it_reconnects_blocked_cl
     assert app.take() == [1, None]
 
 
-def is_reconnecting(cluster: Cluster, *login: str) -> bool:
-    """Return whether the doctor reports an error about the proxy, which makes a rolling restart wait."""
-    leader = cluster.leader()
-    status = NodeStatus(leader.id, "", 0, info(leader.client().ask(*login, "INFO health")[-1]))
-    assert proxy_checks.proxies_of([status])
-    return any(each.level is Level.TROUBLE for each in proxy_checks.judge([status]))
-
-
-def test_a_rolling_restart_that_waits_for_the_doctor_closes_no_subscriber(
-    cluster: Cluster, proxy: VirtualProxy
-) -> None:
-    crowd = [proxy.client().send("SUBSCRIBE news") for _ in range(100)]
-    cluster.advance(300)
-    assert not is_reconnecting(cluster)
-    proxy.connect_s = 0.5
-    for name in cluster.names:
-        proxy.kill(name)
-        cluster.boot(name)
-        cluster.advance(3_000)
-        deadline_ms = cluster.now + 60_000
-        while is_reconnecting(cluster):
-            assert cluster.now < deadline_ms
-            cluster.advance(500)
-    assert not any(each.is_closed for each in crowd)
-
-
-@pytest.mark.parametrize(
-    ("login", "change"),
-    [
-        ("AUTH ann old", "ACL SETUSER ann <old >new"),
-        ("AUTH ann old", "ACL SETUSER ann -subscribe"),
-        ("PING", "ACL SETUSER default >new"),
-    ],
-)
-def test_a_rolling_restart_does_not_wait_for_a_subscriber_that_the_nodes_deny(
-    cluster: Cluster, proxy: VirtualProxy, app: Application, login: str, change: str
-) -> None:
-    """The subscriber keeps its first link, but can never get a second one."""
-    app.ask("ACL SETUSER admin on >secret ~* +@all", "ACL SETUSER ann on >old &* +@all", "AUTH admin secret")
-    subscriber = proxy.client().send(login, "SUBSCRIBE news")
-    cluster.advance(300)
-    assert app.ask(change) == [b"OK"]
-    proxy.connect_s = 1.0
-    proxy.kill("node1")
-    cluster.boot("node1")
-    cluster.advance(1_800)
-    assert is_reconnecting(cluster, "AUTH admin secret")  # one node has denied it, but the other may not
-    cluster.advance(3_000)
-    assert not is_reconnecting(cluster, "AUTH admin secret")
-    assert not subscriber.is_closed
-
-
-def test_a_rolling_restart_does_not_wait_for_a_subscriber_that_has_left(
-    cluster: Cluster, proxy: VirtualProxy
-) -> None:
-    subscriber = proxy.client().send("SUBSCRIBE news")
-    cluster.advance(300)
-    proxy.connect_s = 1.0
-    proxy.kill("node1")
-    cluster.advance(500)
-    assert is_reconnecting(cluster)
-    subscriber.send("QUIT")
-    cluster.advance(5_000)
-    assert not is_reconnecting(cluster)
-
-
 def test_a_new_client_can_end_a_busy_script(cluster: Cluster, proxy: VirtualProxy) -> None:
     make_busy(cluster.leader())
     assert proxy.client().ask("SCRIPT KILL")[0].startswith("-NOTBUSY")
@@ -630,7 +563,7 @@ def test_many_subscriptions_are_restored(cluster: Cluster, proxy: VirtualProxy, 
     assert len(soon(app, cluster, " ".join(["SUBSCRIBE", *names]))) == 1000
     proxy.fail_over()
     assert soon(app, cluster, "PING") == [[b"pong", b""]]
-    assert subscription_link_count(cluster) == 2
+    assert subscription_link_count(cluster) == 1
 
 
 def slow_down_subscribing(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, *seconds: float) -> None:
@@ -664,14 +597,11 @@ def test_restoring_subscriptions_may_take_longer_than_any_timeout(
     slow_down_subscribing(cluster, monkeypatch, 0.4)
     proxy.fail_over()
     app.send("PING")
-    assert proxy.client().ask("PUBLISH task-0 during") == [1]
+    proxy.client().ask("PUBLISH task-11 during")
     cluster.advance(6_000)
-    during, pong = app.take()
-    assert (during[-1], pong) == (b"during", b"PONG" if proto == 3 else [b"pong", b""])
-    cluster.boot("node2")
-    proxy.kill("node1")
-    cluster.elect()
-    cluster.advance(300)
+    pong = b"PONG" if proto == 3 else [b"pong", b""]
+    during = [b"message", b"task-11", b"during"]
+    assert app.take() in ([pong, during], [during, pong])
     assert proxy.client().ask("PUBLISH task-11 after") == [1]
     assert app.take() == [[b"message", b"task-11", b"after"]]
 
@@ -703,32 +633,28 @@ def test_a_first_subscription_may_take_longer_than_the_timeout(
     assert len(app.take()) == len(CHANNELS)
 
 
-def test_slow_links_of_a_first_subscription_do_not_replace_each_other(
+def test_a_slow_link_is_not_replaced_again_and_again(
     cluster: Cluster, app: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whenever one link is silent, the other has just confirmed a part, or has just been opened."""
+    """Each part takes longer than a link may be silent at first."""
     slow_down_subscribing(cluster, monkeypatch, 1.2, 1.9, 1.6)
     app.send(" ".join(["SUBSCRIBE", *CHANNELS]))
-    cluster.advance(22_000)
+    cluster.advance(26_000)
     assert len(app.take()) == len(CHANNELS)
 
 
-def test_a_change_does_not_wait_for_a_link_that_is_being_restored(
+def test_a_change_follows_the_subscriptions_that_are_being_restored(
     cluster: Cluster, proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Celery subscribes for each task, and the writes of all other clients wait for that."""
     app.ask(" ".join(["SUBSCRIBE", *CHANNELS]))
     slow_down_subscribing(cluster, monkeypatch, 0.2)
-    proxy.kill("node1")
-    cluster.advance(300)
+    proxy.ends_to("node2")[-1].peer.vanish()
+    publisher = proxy.client()
+    publisher.ask("PUBLISH new early", "PUBLISH task-11 last")
     app.send("SUBSCRIBE new", "UNSUBSCRIBE task-11")
-    cluster.advance(300)
-    assert app.take() == [[b"subscribe", b"new", 13], [b"unsubscribe", b"task-11", 12]]
     cluster.advance(3_000)
-    cluster.boot("node1")
-    proxy.fail_over()
-    assert proxy.client().ask("PUBLISH new x", "PUBLISH task-11 y") == [1, 0]
-    assert app.take() == [[b"message", b"new", b"x"]]
+    assert publisher.ask("PUBLISH new x", "PUBLISH task-11 y") == [1, 0]
+    assert [each[-1] for each in app.take()] == [13, b"last", 12, b"x"]
 
 
 @pytest.mark.parametrize("part_bytes", [1, link_setup.PART_BYTES])
@@ -740,7 +666,7 @@ def test_subscriptions_of_several_users_get_new_links(
     app.ask("HELLO 3 AUTH ann p", "SUBSCRIBE a a2", "AUTH bob p", "SUBSCRIBE b")
     proxy.fail_over()
     cluster.advance(1500)
-    assert subscription_link_count(cluster) == 2
+    assert subscription_link_count(cluster) == 1
     assert proxy.client().ask("PUBLISH a x", "PUBLISH b y") == [1, 1]
     assert [message[-1] for message in app.take()] == [b"x", b"y"]
 

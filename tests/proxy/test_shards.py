@@ -489,16 +489,30 @@ def test_a_read_of_several_shards_waits_for_a_subscribe_to_one_of_its_keys(stage
     assert stage.app.take() == [[b"1", b"2"]]
 
 
-def test_a_subscriber_that_is_at_risk_at_two_shards_is_reported_once(made: Shards) -> None:
-    """One machine often runs a node of each shard, so these nodes restart together."""
+def test_a_subscriber_that_needs_a_shard_without_a_majority_delays_no_write(made: Shards) -> None:
+    stage = Stage(made, (1, 3))
+    idle = stage.proxy.client().send("SUBSCRIBE c")
+    for name in [stage.second.leader().id, stage.second.followers()[0].id]:
+        stage.proxy.crash(stage.second, name)
+    made.advance(3_500)
+    subscriber = stage.proxy.client().send("SUBSCRIBE c")
+    assert stage.ask("INCR b", "PUBLISH c x") == [1, 1]
+    assert (subscriber.is_closed, idle.take()[-1]) == (True, [b"message", b"c", b"x"])
+
+
+def test_a_subscriber_is_resumed_at_each_shard(made: Shards) -> None:
+    """One machine often runs a node of each shard, so these nodes fail together."""
     stage = Stage(made, (3, 3))
-    stage.ask("SUBSCRIBE c")
-    stage.proxy.connect_s = 5.0
+    subscriber = stage.proxy.client().send("SUBSCRIBE c")
+    publish = "EVAL redis.call('publish','c',KEYS[1]) 1"
+    subscriber.take()
+    stage.ask(f"{publish} a", f"{publish} b")
+    stage.proxy.connect_s = 0.05
     for shard in (stage.first, stage.second):
-        stage.proxy.crash(shard, min(node.id for node in shard.followers()))
-    made.advance(500)
-    assert [shard.watch.subscribers_at_risk for shard in stage.proxy.proxy.shards.all] == [1, 1]
-    assert b",subscribers_at_risk=1," in stage.first.ask("INFO health")[0]
+        stage.proxy.crash(shard, shard.leader().id)
+    stage.app.send(f"{publish} {{a}}2", f"{publish} {{b}}2")
+    made.advance(5_000)
+    assert sorted(each[2] for each in subscriber.take()) == [b"a", b"b", b"{a}2", b"{b}2"]
 
 
 def test_a_subscriber_gets_each_message_once_from_old_and_new_shards(stage: Stage) -> None:
@@ -760,7 +774,7 @@ def test_a_late_lookup_for_xread_concerns_no_other_request(stage: Stage, followi
 
 
 def test_the_proxy_leaves_a_shard_that_has_stopped_serving(stage: Stage) -> None:
-    """Otherwise it would never look for the nodes that have replaced it, and subscribers would not notice."""
+    """Otherwise it would never look for the nodes that have replaced it."""
     subscriber = stage.proxy.client()
     stage.ask("SUBSCRIBE news", app=subscriber)
     tracker = stage.proxy.proxy.shards.all[1].tracker
@@ -770,7 +784,8 @@ def test_the_proxy_leaves_a_shard_that_has_stopped_serving(stage: Stage) -> None
     assert tracker.leader is not None
     stage.shards.passes = lambda envelope, to: True
     stage.shards.advance(2_000)
-    assert (tracker.leader, tracker.nodes(), subscriber.is_closed) == (None, {}, True)
+    assert (tracker.leader, tracker.nodes()) == (None, {})
+    assert not stage.second.leader().features.subscription_links._links
     assert "has stopped serving" in tracker.problems()
 
 

@@ -72,6 +72,6 @@ def test_client_port_has_descriptors_for_all_allowed_clients(
 
 
 def test_a_proxy_has_files_for_the_links_to_many_shards(limits: list[int]) -> None:
-    files_of_subscriber = 1 + 3 * 4  # with four shards
+    files_of_subscriber = 1 + 2 * 4  # with four shards
     assert clients_allowed(200) == 200
     assert limits[0] >= 200 * files_of_subscriber + OWN_FILES

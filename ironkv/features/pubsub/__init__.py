@@ -8,6 +8,7 @@ PUBLISH also counts the subscribers of all nodes in its reply. Read the files in
     exchange            sends published messages to the other nodes
     throttle            slows publishers down when another node does not keep up
     subscriber_counts   tells every node about the subscriptions of the others
+    recent_messages     keeps the last messages, so that a proxy can resume a subscriber
     subscription_links  serves the connections on which `ironkv proxy` receives messages for its clients
 
 docs/decisions/0029-caches-and-subscribers.md gives the reasons for this design.

@@ -12,7 +12,7 @@ expression. Compiling 5,000 such patterns separately would stall every node for 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import count
 from typing import Final, Generic, NamedTuple, TypeVar
 
@@ -65,6 +65,15 @@ class PatternIndex(Generic[V]):
             del self._groups[prefix][pattern]
             if not self._groups[prefix]:
                 del self._groups[prefix]
+
+    def subset(self, patterns: Iterable[bytes]) -> PatternIndex[V]:
+        """Return an index with only these of the patterns, without compiling them again."""
+        subset: PatternIndex[V] = PatternIndex()
+        for pattern in patterns:
+            prefix = self._prefixes[pattern]
+            subset._groups.setdefault(prefix, {})[pattern] = self._groups[prefix][pattern]
+            subset._prefixes[pattern] = prefix
+        return subset
 
     def matching(self, channel: bytes) -> list[tuple[bytes, V]]:
         """Return (pattern, value) for each pattern that matches a channel, in the order of their addition."""

@@ -32,6 +32,8 @@ NO_ROOM: Final = (b"-OOM ", b"-MISCONF ")
 Resuming and restoring are retried after these, because the client cannot continue without them. Opening a
 session is not, and so `is_passing` leaves them out: the waiting write may be the DEL that frees memory.
 """
+USERS_SPREAD_S: Final = 2.0
+"""Seconds for which a further shard may refuse a login before the client is closed."""
 _PASSING: Final = (*NOT_NOW, b"-TRYAGAIN ", b"-ERR internal error", NODE_IS_FULL)
 
 
@@ -68,6 +70,14 @@ def in_parts(requests: list[Args]) -> list[list[Args]]:
 def needs_login_first(request: Args) -> bool:
     """Return whether a request has more arguments than a node accepts before the login."""
     return len(request) > UNAUTHENTICATED_ARGUMENTS
+
+
+def may_lack_user(wire: bytes, refused_s: float, *, is_first_shard: bool) -> bool:
+    """Return whether a shard's error may only mean that the shard does not have the client's user yet.
+
+    The shard may be new, or may have been cut off. It has refused the client for `refused_s` seconds.
+    """
+    return wire.startswith(b"-WRONGPASS") and not is_first_shard and refused_s < USERS_SPREAD_S
 
 
 def is_passing(wire: bytes) -> bool:

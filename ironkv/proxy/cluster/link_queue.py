@@ -42,7 +42,7 @@ An idle link keeps its slot until the node has answered it. Without TLS, the nod
 of connections immediately, so only a reply shows that the node keeps up.
 
 A link needs several turns of the node's event loop until that answer, and a busy node has long turns. With
-only four slots, such a node accepted 15 subscribers a second, and the others depended on one node meanwhile.
+only four slots, such a node accepted 15 subscribers a second, and the others waited for their messages.
 """
 
 

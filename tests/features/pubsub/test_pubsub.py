@@ -311,17 +311,10 @@ def test_every_node_sends_keyspace_notifications(cluster: Cluster) -> None:
         assert [message[2:] for message in each.take()] == expected
 
 
-def test_the_keyspace_listener_exists_only_while_needed(client: Client) -> None:
+def test_the_keyspace_listener_exists_only_while_events_are_selected(client: Client) -> None:
     keyspace = client.node.keyspace
-    other = subscriber(client, "SUBSCRIBE __keyevent@0__:set")
     assert not keyspace.observers.want_keys
     client.ask("CONFIG SET notify-keyspace-events E$")
-    assert keyspace.observers.want_keys
-    other.ask("UNSUBSCRIBE")
-    assert not keyspace.observers.want_keys
-    other.ask("SSUBSCRIBE a")
-    assert not keyspace.observers.want_keys
-    other.ask("PSUBSCRIBE *")
     assert keyspace.observers.want_keys
     client.ask("CONFIG SET notify-keyspace-events KE")
     assert not keyspace.observers.want_keys

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
-from ironkv.resp.positions import EVENTS, LOG
+from ironkv.features.pubsub.subscription_links import PROGRESS_LINKS, PROGRESS_S
+from ironkv.resp.positions import LOG
 from ironkv.state.keyspace.observers import Cause
 from tests.node.virtual import Client, Cluster, Maker
 
@@ -16,14 +19,24 @@ def cluster(make_cluster: Maker) -> Cluster:
     return cluster
 
 
-def open_link(cluster: Cluster, node: str, *requests: str) -> Client:
+def open_link(cluster: Cluster, node: str, *requests: str, name: str = "me") -> Client:
     client = cluster.nodes[node].client()
-    client.ask("HELLO 3", "IRONKV FEED", *requests)
+    client.ask("HELLO 3", f"IRONKV FEED {name}", *requests)
     return client
 
 
+def messages(client: Client) -> list[Any]:
+    return [each for each in client.take() if each[0] != b"progress"]
+
+
+def report(client: Client) -> list[Any]:
+    """Return [cluster id, letters of notify-keyspace-events, rows of the progress]."""
+    pushed: list[Any] = client.ask("IRONKV FEED-PROGRESS")[-2]
+    return pushed[1:]
+
+
 def progress(client: Client) -> dict[int, int]:
-    return {origin: number for origin, number, _ in client.ask("IRONKV FEED")[-1]}
+    return {origin: number for origin, number, _ in report(client)[2]}
 
 
 def test_message_has_the_same_position_on_all_nodes(cluster: Cluster) -> None:
@@ -31,7 +44,7 @@ def test_message_has_the_same_position_on_all_nodes(cluster: Cluster) -> None:
         open_link(cluster, node, "SUBSCRIBE a", "PSUBSCRIBE a*", "SSUBSCRIBE a") for node in cluster.nodes
     ]
     cluster.nodes["node2"].client().ask("PUBLISH other x", "PUBLISH a x", "SPUBLISH a y")
-    heard = [each.take() for each in links]
+    heard = [messages(each) for each in links]
     origin = heard[0][0][3]
     expected = [
         [b"message", b"a", b"x", origin, 2, 0],
@@ -49,24 +62,59 @@ def test_position_of_a_notification_does_not_depend_on_the_setting(cluster: Clus
     two = open_link(cluster, "node2", "PSUBSCRIBE *")
     cluster.leader().client().ask("SET k 1", "DEL k")
     cluster.advance(100)
-    assert two.take() == one.take()[3:] != []
-    assert progress(one)[EVENTS] == progress(two)[LOG]
-    assert EVENTS not in progress(open_link(cluster, "node3"))
+    assert messages(two) == messages(one)[3:] != []
+    assert (report(two)[1], report(open_link(cluster, "node3"))[1]) == (b"Eg", b"")
 
 
-def test_links_count_once_for_each_name_and_only_when_asked(cluster: Cluster) -> None:
+def test_links_count_once_for_each_name(cluster: Cluster) -> None:
     def counts() -> list[int]:
         return [node.client().ask("PUBLISH a x")[0] for node in cluster.nodes.values()]
 
-    links = [open_link(cluster, node, "SUBSCRIBE a") for node in ("node1", "node2", "node2")]
-    assert counts() == [0] * 3
-    for each in links:
-        each.ask("IRONKV FEED-COUNT me", "IRONKV FEED-COUNT me")
-    assert counts() == [1] * 3
-    for each, left in zip(links, (1, 1, 0), strict=True):
+    replaced, *links = [open_link(cluster, node, "SUBSCRIBE a") for node in ("node2", "node1", "node2")]
+    assert (counts(), replaced.transport.aborted) == ([1] * 3, True)
+    for each, left in zip(links, (1, 0), strict=True):
         each.vanish()
         cluster.settle()
         assert counts() == [left] * 3
+
+
+def test_node_never_overstates_the_age_of_a_message(cluster: Cluster) -> None:
+    publisher = cluster.nodes["node2"].client()
+    client = open_link(cluster, "node3")
+    for _ in range(10):
+        publisher.ask("PUBLISH a x")
+        cluster.advance(17)
+        assert max(age_ms for _, _, age_ms in report(client)[2]) <= 17
+
+
+def test_progress_is_pushed_to_a_few_links_at_a_time_and_only_if_it_is_new(cluster: Cluster) -> None:
+    links = [open_link(cluster, "node1", name=str(number)) for number in range(3 * PROGRESS_LINKS)]
+    cluster.advance(1_000)
+    for each in links:
+        each.take()
+    cluster.leader().client().ask("SET k v")
+    cluster.advance(1_000 * PROGRESS_S)
+    early = sum(len(each.take()) for each in links)
+    cluster.advance(5_000)
+    assert early <= PROGRESS_LINKS
+    assert early + sum(len(each.take()) for each in links) == len(links)
+
+
+@pytest.mark.parametrize(("node", "error"), [("node1", "-ERR the cluster's data"), ("node2", "-LOADING")])
+def test_node_does_not_resume_from_a_position_that_it_has_not_reached(
+    cluster: Cluster, node: str, error: str
+) -> None:
+    client = open_link(cluster, node, "SUBSCRIBE a")
+    cluster_id = report(client)[0].decode()
+    assert client.ask(f"IRONKV FEED-FROM {cluster_id} x {LOG} 1000")[0].startswith(error)
+
+
+def test_proxy_of_the_previous_version_is_refused_with_one_log_line(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    _, *errors = cluster.leader().client().ask("HELLO 3", "IRONKV FEED", "IRONKV FEED")
+    assert all(error.endswith("upgrade the proxy") for error in errors)
+    assert caplog.text.count("upgrade the proxy") == 1
 
 
 @pytest.mark.parametrize("is_last", [False, True])
@@ -81,7 +129,7 @@ def test_link_is_closed_when_its_node_has_missed_a_message(cluster: Cluster, is_
         cluster.advance(1200)
     else:
         publisher.ask("PUBLISH a next")
-    assert (hit.transport.closed, hit.take()) == (True, [])
+    assert (hit.transport.closed, messages(hit)) == (True, [])
     assert not other.transport.closed
 
 
@@ -95,8 +143,8 @@ def test_link_is_closed_when_a_snapshot_skips_entries(cluster: Cluster) -> None:
 def test_link_needs_a_login_but_no_permission(cluster: Cluster) -> None:
     cluster.leader().client().ask("ACL SETUSER u on >p &a +subscribe", "ACL SETUSER default >secret")
     client = cluster.leader().client()
-    assert client.ask("IRONKV FEED")[0].startswith("-NOAUTH")
-    replies = client.ask("HELLO 3 AUTH u p", "IRONKV FEED", "SUBSCRIBE b", "IRONKV FEED-COUNT me")
-    assert replies[1][0][0] == LOG
-    assert replies[2].startswith("-NOPERM")
-    assert replies[3] == b"OK"
+    for request in ("IRONKV FEED me", "IRONKV FEED-PROGRESS", "IRONKV FEED-FROM id K"):
+        assert client.ask(request)[0].startswith("-NOAUTH")
+    _, opened, refused = client.ask("HELLO 3 AUTH u p", "IRONKV FEED me", "SUBSCRIBE b")
+    assert (opened, refused[:7]) == (b"OK", "-NOPERM")
+    assert LOG in progress(client)

@@ -91,7 +91,7 @@ class Proxies:
         replies = yield scanner.ask(*([b"SET", key, b"v"] for key in keys))
         must({*replies} == {b"OK"}, f"the first writes through the proxy get {replies}")
         self._spawn(scanner.scan(keys))
-        if "proxy.client.link_keeper.USERS_SPREAD_S" in self.cluster.knobs.constants:
+        if "proxy.client.link_setup.USERS_SPREAD_S" in self.cluster.knobs.constants:
             self._spawn(self._log_in_new_users(keys[::LASTING_KEYS]))
         self.subscribe()
 
@@ -501,7 +501,7 @@ class NewUser(asyncio.Protocol):
         cluster.counts["new users closed"] += 1
         # The proxy's clock advances with its ticks, so its wait may seem shorter by one of them.
         waited_s = (self._closed_at_ms - began_ms) / 1000 + TICK_S
-        patience_s = float(cluster.knobs.constants["proxy.client.link_keeper.USERS_SPREAD_S"])
+        patience_s = float(cluster.knobs.constants["proxy.client.link_setup.USERS_SPREAD_S"])
         must(waited_s >= patience_s, f"the proxy closes {self._name!r} after only {waited_s:.3f} s")
 
 

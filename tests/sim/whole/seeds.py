@@ -79,7 +79,7 @@ WITHOUT_PAIRS: Final = frozenset(FAILED[: FAILED.index(100109) + 1])
 """Seeds that failed before runs had `outages`, `mass_expiry`, `second_cluster` and the pairs of these."""
 WITHOUT_GROWING_READS: Final = frozenset(FAILED[: FAILED.index(30185) + 1])
 """Seeds that failed before the signals of `long_reads` could abort a read for lack of memory."""
-WITHOUT_HELD_MESSAGES: Final = frozenset(FAILED[: FAILED.index(30185) + 1])
-"""Seeds that failed before messages waited for disconnected subscribers, which would change their runs."""
+WITHOUT_PUBLISHING_TRANSACTIONS: Final = frozenset(FAILED[: FAILED.index(30185) + 1])
+"""Seeds that failed before the publisher sent transactions, and before nodes kept their last messages."""
 WITHOUT_FAILING_TIMERS: Final = frozenset(FAILED[: FAILED.index(60289) + 1])
 """Seeds that failed before timers raised exceptions, and before a full node could have slow disks."""
