@@ -62,7 +62,8 @@ def snapshot() -> dict[str, bytes]:
 
 def test_secrets_stay_where_they_are_needed(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(*NODES) == 0
-    assert not [path for path in (FOLDER, *FOLDER.rglob("*")) if path.stat().st_mode & 0o077]
+    public = {path.name for path in (FOLDER, *FOLDER.rglob("*")) if path.stat().st_mode & 0o077}
+    assert public == {"ca.pem", "proxy.tar"}
     files = snapshot()
     printed = capsys.readouterr().out
     assert "There is no --archive" in printed
@@ -72,6 +73,16 @@ def test_secrets_stay_where_they_are_needed(capsys: pytest.CaptureFixture[str]) 
     for name in ("ca.key", "app.secret", "backup.secret", "monitor.secret"):
         assert files[name].strip() not in files["node1.tar"]
     assert files["node1.tar"].count(b"BEGIN PRIVATE KEY") == 1
+    assert bundle_of("proxy").keys() == {"cluster.json", "ca.pem"}
+    secrets = [content.strip() for name, content in files.items() if name.endswith(".secret")]
+    assert not [secret for secret in (*secrets, b"PRIVATE KEY") if secret in files["proxy.tar"]]
+
+
+def test_further_machine_is_told_from_one_for_the_application(capsys: pytest.CaptureFixture[str]) -> None:
+    run(*NODES)
+    assert "install - < ironkv-production/proxy.tar" in capsys.readouterr().out
+    run("app1")
+    assert "take that back with `ironkv init --remove app1" in capsys.readouterr().out
 
 
 def test_key_in_the_operators_own_ca_file_stays_out_of_the_bundles() -> None:
@@ -83,6 +94,7 @@ def test_key_in_the_operators_own_ca_file_stays_out_of_the_bundles() -> None:
         ["ca.key", "ca.pem"],
         ["ca.pem", "ca.key"],
     )
+    assert not (FOLDER / "ca.pem").stat().st_mode & 0o077
 
 
 @pytest.mark.parametrize(
@@ -140,7 +152,7 @@ def test_second_run_renews_only_the_certificates() -> None:
     old = bundle_of("node1")
     assert run() == 0
     changed = {name for name, content in snapshot().items() if content != before[name]}
-    assert changed == {"cluster.json", *(f"{node}.tar" for node in NODES)}
+    assert changed == {"cluster.json", "proxy.tar", *(f"{node}.tar" for node in NODES)}
     assert {name for name, content in bundle_of("node1").items() if content != old[name]} == {
         "cluster.json",
         "node.pem",
@@ -266,7 +278,7 @@ def test_interrupted_run_is_completed_by_the_next(monkeypatch: pytest.MonkeyPatc
         writes_left = writes
         if run(*NODES) == 0:
             break
-        earlier = [settings_of(file.stem) for file in FOLDER.glob("*.tar")]
+        earlier = [settings_of(file.stem) for file in FOLDER.glob("node*.tar")]
         assert run(*NODES) == 0
         assert all(each["cluster"] == settings_of("node3")["cluster"] for each in earlier)
         assert bundle_of("node3")["ca.pem"] == (FOLDER / "ca.pem").read_bytes()

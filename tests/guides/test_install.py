@@ -73,9 +73,9 @@ def test_second_run_completes_the_first_and_keeps_what_is_not_its_own(network: M
     own = "/etc/ironkv/node1.env"
     network.run("node1", f"mkdir /etc/ironkv && echo IRONKV_RAFT_PRIORITY=1 > {own}")
     network.run("node1", "useradd --system --no-user-group ironkv")  # as Debian's `adduser --system` does
-    network.run("node1", "ln -s nowhere /etc/ironkv/generated")  # so the run fails halfway
+    network.run("node1", "ln -s nowhere /etc/ironkv/bin")  # so the run fails halfway
     assert network.attempt("node1", INSTALL)[0] != 0
-    network.run("node1", "test -e /etc/ironkv/node1.toml && rm /etc/ironkv/generated")
+    network.run("node1", "test -e /etc/ironkv/node1.toml && rm /etc/ironkv/bin")
     assert "start ironkv-proxy" in network.run("node1", f"umask 077\n{INSTALL}")
 
     pids = network.run("node1", "cat /run/ironkv*.pid")
@@ -108,6 +108,21 @@ def test_second_run_completes_the_first_and_keeps_what_is_not_its_own(network: M
     assert "ironkv@node1 still runs" not in printed
     assert "ironkv@node1 is not running. To start it, run `systemctl enable --now ironkv@node1`" in printed
     assert network.run("node1", "systemctl show --property=MainPID --value ironkv@node1") == "0\n"
+
+
+def test_proxy_runs_without_access_to_a_node(network: Machines) -> None:
+    install_proxy = f"{IRONKV} install ironkv-production/proxy.tar"
+    assert "and the proxy is running" in network.run("node1", install_proxy)
+    assert network.attempt("node1", "id ironkv")[0] != 0
+    assert network.run("node1", "find /etc/ironkv ! -perm -o=r") == ""
+    assert json.loads(network.run("node1", f"{install_proxy} --json 2>/dev/null"))["written"] == []
+
+    # The machine gets a node later.
+    assert_refused(network, INSTALL.replace("node1", "node2"), "not an address of this machine")
+    assert "`systemctl enable --now ironkv@node1`" in network.run("node1", INSTALL)
+    assert_refused(network, install_proxy, "node1.tar, includes the proxy")
+    user = network.run("node1", "stat -c %U /proc/$(cat /run/ironkv-proxy.pid)").strip()
+    assert "Permission denied" in network.attempt("node1", f"runuser -u {user} cat /etc/ironkv/node1.toml")[1]
 
 
 def test_bundle_from_an_outdated_copy_of_the_folder_is_refused(network: Machines) -> None:

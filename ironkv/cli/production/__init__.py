@@ -1,7 +1,8 @@
 """`ironkv init` and `ironkv install`: set up a cluster on Linux machines with systemd.
 
 `init` runs on the operator's computer. It keeps a private folder with the certificate authority, the secrets
-and the settings, and writes a *bundle* for each machine: a tar file with only what that machine needs. The
+and the settings, and writes a *bundle* for each machine: a tar file with only what that machine needs. All
+machines that run only the application share one bundle, which has no secret and sets up a proxy. The
 operator copies each bundle to its machine, where `install` turns it into files in /etc/ironkv and starts the
 services. Every later change, such as a new setting, a new machine or new certificates, takes the same way.
 docs/decisions/0073-init-and-install.md gives the reasons, and docs/reference/files.md lists the files.

@@ -1,4 +1,7 @@
-"""Bundle: a tar file with everything that one machine needs, which `init` writes and `install` reads."""
+"""Bundle: a tar file with everything that one machine needs, which `init` writes and `install` reads.
+
+Each node's machine has a bundle of its own. All machines that run only a proxy share one without any secret.
+"""
 
 from __future__ import annotations
 
@@ -11,20 +14,26 @@ from typing import BinaryIO, Final
 
 from ironkv import exit_status
 from ironkv.cli.failure import Refused
-from ironkv.cli.production.inventory import ADMIN_SECRET, AUTHORITY, INVENTORY
+from ironkv.cli.production.inventory import ADMIN_SECRET, AUTHORITY, INVENTORY, PROXY_ONLY, Inventory
 from ironkv.cli.production.node_file import CERTIFICATE
 
 SETTINGS: Final = "node.toml"
 CREDENTIALS: Final = "archive.env"
-FILES: Final = (INVENTORY, SETTINGS, CERTIFICATE, AUTHORITY, ADMIN_SECRET, CREDENTIALS)
+NODE_FILES: Final = (INVENTORY, SETTINGS, CERTIFICATE, AUTHORITY, ADMIN_SECRET, CREDENTIALS)
+PROXY_FILES: Final = (INVENTORY, AUTHORITY)
 CHECKSUMS: Final = "SHA256SUMS"
 """File with the checksums of the others, because tar itself protects only its headers."""
 SIZE_MAX: Final = 4 << 20
 """Maximum bytes that are read of a bundle. A real one has about 10 kB."""
 
 
+def file_name(host: str) -> str:
+    """Return the name of a machine's bundle in the folder of `ironkv init`."""
+    return f"{host}.tar"
+
+
 def pack(files: Mapping[str, bytes]) -> bytes:
-    """Return a bundle. `files` has the content for each name in `FILES`."""
+    """Return a bundle. `files` has the content for each name in `NODE_FILES` or `PROXY_FILES`, in order."""
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w") as tar:
         for name, content in {**files, CHECKSUMS: _checksums(files)}.items():
@@ -37,13 +46,14 @@ def pack(files: Mapping[str, bytes]) -> bytes:
 
 
 def unpack(stream: BinaryIO) -> dict[str, bytes]:
-    """Return the content for each name in `FILES`. Raises Refused, OSError.
+    """Return the content for each name in `NODE_FILES` or `PROXY_FILES`. Raises Refused, OSError.
 
     Nothing is extracted to the disk, so no name or link in the tar file can choose where `install` writes.
     """
     try:
         with tarfile.open(fileobj=io.BytesIO(stream.read(SIZE_MAX)), mode="r:") as tar:
-            files = {name: _read(tar, name) for name in FILES}
+            host = Inventory.parse(_read(tar, INVENTORY), "the bundle").host
+            files = {name: _read(tar, name) for name in (PROXY_FILES if host == PROXY_ONLY else NODE_FILES)}
             if _read(tar, CHECKSUMS) != _checksums(files):
                 raise ValueError("a checksum is wrong")
     except (tarfile.TarError, KeyError, ValueError) as error:
@@ -62,4 +72,4 @@ def _read(tar: tarfile.TarFile, name: str) -> bytes:
 
 
 def _checksums(files: Mapping[str, bytes]) -> bytes:
-    return "".join(f"{hashlib.sha256(files[name]).hexdigest()}  {name}\n" for name in FILES).encode()
+    return "".join(f"{hashlib.sha256(files[name]).hexdigest()}  {name}\n" for name in files).encode()

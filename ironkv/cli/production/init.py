@@ -33,6 +33,7 @@ from ironkv.cli.production.inventory import (
     ADMIN_SECRET,
     AUTHORITY,
     INVENTORY,
+    PROXY_ONLY,
     Inventory,
     address,
     checked_host,
@@ -56,6 +57,7 @@ from ironkv.system.units import size
 DEFAULT_FOLDER: Final = Path("ironkv-production")
 AUTHORITY_KEY: Final = "ca.key"
 PROXY_PORT: Final = 6379
+PROXY_BUNDLE: Final = bundle.file_name(PROXY_ONLY)
 HEADING: Final = (
     "# `ironkv install` overwrites this file. Edit settings.toml in the folder of `ironkv init`.\n\n"
 )
@@ -80,11 +82,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "Creates a private folder with a certificate authority, the secrets, the settings and one bundle for "
         "each machine, which `ironkv install` then installs there. Run the command again to renew the "
         "certificates, to change a setting or to add a machine. The folder remembers all machines and "
-        "options.\n\n"
+        "options. Name only the machines that are to store the data: those that run only your application "
+        f"all get the bundle {PROXY_BUNDLE}.\n\n"
         "example:\n  ironkv init node1 node2 node3 --maxmemory 6gb --archive s3://backups/shop"
     )
     option = parser.add_argument
-    option("hosts", nargs="*", type=_host, metavar="HOST", help="host name or IP address of a machine to add")
+    option("hosts", nargs="*", type=_host, metavar="HOST", help="host name of a machine that is to run a node")
     option(
         "--dir",
         type=arguments.path,
@@ -138,7 +141,8 @@ def run(options: argparse.Namespace) -> int:
     finally:
         os.close(lock)
     if options.json:
-        output.as_json({"bundles": {host: str(folder / _bundle_name(host)) for host in hosts}})
+        bundles = {host: str(folder / bundle.file_name(host)) for host in hosts}
+        output.as_json({"bundles": bundles, "proxy_bundle": str(folder / PROXY_BUNDLE)})
     return 0
 
 
@@ -165,7 +169,8 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
         passwords = {name: secrets.token_hex(32) for name in SECRETS}
         key, trusted = create_authority(before.id)
         files |= {f"{name}.secret": f"{password}\n".encode() for name, password in passwords.items()}
-        files |= {AUTHORITY_KEY: key, AUTHORITY: trusted}
+        files[AUTHORITY_KEY] = key
+    files[AUTHORITY] = trusted
     try:
         authority = Authority(key, trusted)
     except ValueError as error:
@@ -184,11 +189,14 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
     files[INVENTORY] = inventory.encode()
     files |= inventory.shell_files(folder)
     files |= _prometheus_files(hosts, settings, trusted)
+    files[PROXY_BUNDLE] = bundle.pack(
+        {INVENTORY: inventory._replace(host=PROXY_ONLY).encode(), AUTHORITY: _only_certificates(trusted)}
+    )
     for host, tree in trees.items():
         certificate = authority.issue(host)
         if before.hosts:  # the operator may have replaced the CA
             _check_certificate(folder, certificate, host)
-        files[_bundle_name(host)] = bundle.pack(
+        files[bundle.file_name(host)] = bundle.pack(
             {
                 INVENTORY: inventory._replace(host=host).encode(),
                 bundle.SETTINGS: (HEADING + tomlkit.dumps(tree)).encode(),
@@ -202,8 +210,8 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
     folder.chmod(0o700)
     _write(folder, {INVENTORY: before.encode()})
     # An outdated bundle may list too few machines, and must not survive an interruption.
-    for host in before.hosts:
-        (folder / _bundle_name(host)).unlink(missing_ok=True)
+    for host in (*before.hosts, PROXY_ONLY):
+        (folder / bundle.file_name(host)).unlink(missing_ok=True)
     _write(folder, files)
 
     print(f"{folder} has the bundles of the cluster {settings.cluster.name}, and all its secrets.")
@@ -252,7 +260,7 @@ def _check_removed(folder: Path, hosts: list[str], removed: list[str]) -> None:
     for host in removed:
         if host not in hosts:
             problem = f"--remove: {host} is not one of the machines"
-            if all((folder / _bundle_name(each)).exists() for each in hosts):
+            if all((folder / bundle.file_name(each)).exists() for each in hosts):
                 raise WrongUsage(problem)
             output.warn(problem)
 
@@ -343,20 +351,29 @@ def _prometheus_files(hosts: list[str], settings: Settings, trusted: bytes) -> d
     }
 
 
-def _bundle_name(host: str) -> str:
-    return f"{host}.tar"
-
-
 def _write(folder: Path, files: Mapping[str, bytes]) -> None:
-    """Write the files in their order. Only their owner can read them."""
+    """Write the files in their order."""
     for name, content in files.items():
         file = folder / name
+        mode = _mode_of(name, content)
         if file.exists() and file.read_bytes() == content:
+            file.chmod(mode)
             continue
         file.parent.mkdir(mode=0o700, exist_ok=True)
         with replacing(file) as out:
             out.write(content)
-            os.fchmod(out.fileno(), 0o700 if name.startswith("bin/") else 0o600)
+            os.fchmod(out.fileno(), mode)
+
+
+def _mode_of(name: str, content: bytes) -> int:
+    """Return the permissions of a file in the folder.
+
+    scp keeps the permissions, so a service could not read its copy of a private ca.pem. An operator's own
+    ca.pem may also contain the CA's key.
+    """
+    if name in (AUTHORITY, PROXY_BUNDLE) and b"PRIVATE KEY" not in content:
+        return 0o644
+    return 0o700 if name.startswith("bin/") else 0o600
 
 
 def _print_protection(hosts: list[str], settings: Settings, variables: Mapping[str, str]) -> None:
@@ -376,13 +393,21 @@ def _print_protection(hosts: list[str], settings: Settings, variables: Mapping[s
 def _print_next_steps(folder: Path, before: Inventory, inventory: Inventory, settings: Settings) -> None:
     quoted = shlex.quote(str(folder))
     install = f'ssh "root@$node" /opt/ironkv/bin/ironkv install - < {quoted}/$node.tar'
+    added = [host for host in inventory.hosts if before.hosts and host not in before.hosts]
+    for host in added:
+        print(
+            f"\n{host} will store all data, vote, and have the password of admin. If it is only to run your "
+            f"application,\ntake that back with `ironkv init --remove {host} --dir {quoted}`, and install "
+            f"{PROXY_BUNDLE} there."
+        )
     print("\nInstall the bundles, and check the cluster:\n")
     print(f"  for node in {' '.join(inventory.hosts)}; do {install}; done")
-    for host in inventory.hosts:
-        if before.hosts and host not in before.hosts:
-            ports = f"{settings.server.port} {settings.cluster.port}"
-            print(f"  ironkv members add {node_id(host)} {host} {ports} --dir {quoted}")
+    for host in added:
+        ports = f"{settings.server.port} {settings.cluster.port}"
+        print(f"  ironkv members add {node_id(host)} {host} {ports} --dir {quoted}")
     print(f"  ironkv doctor --dir {quoted}")
+    print("\nOn every other machine that runs your application, install the proxy. Its bundle has no secret:\n")
+    print(f"  ssh root@HOST /opt/ironkv/bin/ironkv install - < {quoted}/{PROXY_BUNDLE}")
     url = "redis://app:PASSWORD@127.0.0.1"
     print(f"\nThe application connects to its machine's proxy. PASSWORD is in {folder / 'app.secret'}.\n")
     print(f"  {url}:{inventory.proxy_port}  for workers: requests wait during an outage")

@@ -1,4 +1,4 @@
-"""`ironkv install`: installs a bundle on this machine, and starts its node and its proxy.
+"""`ironkv install`: installs a bundle on this machine, and starts its node and its proxy, or only a proxy.
 
 All checks come before the first change. The changes follow from comparing the bundle with the machine, and
 each file is replaced atomically, so a second run completes an interrupted one. The data directory is only
@@ -38,6 +38,7 @@ from ironkv.cli.production.inventory import (
     DATA,
     INSTALLED,
     INVENTORY,
+    PROXY_ONLY,
     Inventory,
     node_id,
 )
@@ -57,10 +58,11 @@ PROGRAMS: Final = Path("/opt/ironkv/bin")
 COMMAND_LINK: Final = Path("/usr/local/bin/ironkv")
 UNITS: Final = Path("/etc/systemd/system")
 PROXY: Final = "ironkv-proxy"
+"""Name of the proxy's service, and of its user, who can read neither the node's secrets nor its data."""
 OUTDATED: Final = Path("/run/ironkv-outdated")
 """Folder with a file for each service that was running when its settings changed. The file has the pid."""
 STARTED: Final = INSTALLED / "generated" / "started"
-"""Empty file that exists once an installation has started both services."""
+"""Empty file that exists once an installation has started the services."""
 
 
 class _WantedFile(NamedTuple):
@@ -69,7 +71,7 @@ class _WantedFile(NamedTuple):
     path: Path
     content: bytes
     mode: int
-    """Permissions. A file that only its group may read gets the group of the services."""
+    """Permissions. A file that only its group may read gets the group of the node."""
     read_by: str = ""
     """Service that must be restarted for the new content to take effect; empty if none must."""
 
@@ -81,9 +83,10 @@ class _PlannedChange(NamedTuple):
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = (
-        "Run this command as root. It creates the user ironkv, the files in /etc/ironkv and the systemd "
-        "units, and starts the node and the proxy. It never changes the data. A later run neither starts nor "
-        "restarts a service, but says when that is needed.\n\n"
+        "Run this command as root. It creates the users of the services, the files in /etc/ironkv and the "
+        "systemd units, and starts the node and the proxy. With the bundle proxy.tar, it sets up only the "
+        "proxy. It never changes the data. A later run neither starts nor restarts a service, but says when "
+        "that is needed.\n\n"
         "example:\n  ssh root@node1 /opt/ironkv/bin/ironkv install - < ironkv-production/node1.tar"
     )
     parser.add_argument(
@@ -112,27 +115,26 @@ def run(options: argparse.Namespace) -> int:
     with reading(options.bundle) as stream:
         content = bundle.unpack(stream)
     inventory = Inventory.parse(content[INVENTORY], "the bundle")
-    settings = checked(tomllib.loads(content[bundle.SETTINGS].decode()), "the bundle")
-    node = f"ironkv@{node_id(inventory.host)}"
-    pids = {service: _main_pid(service) for service in (node, PROXY)}
+    node = "" if inventory.host == PROXY_ONLY else f"ironkv@{node_id(inventory.host)}"
+    pids = {service: _main_pid(service) for service in (node, PROXY) if service}
     installed = Inventory.read(INSTALLED)
 
     _check_machine(inventory, installed, is_behind_nat=options.behind_nat)
     if installed is not None and not options.force:
         _check_up_to_date(inventory, installed)
-    _check_certificate(content[CERTIFICATE])
-    _check_programs(settings)
-    _check_memory(settings)
-    _check_data_directory(DATA / node_id(inventory.host), settings)
-    if pids[node]:
-        _check_same_ports(settings, node)
-    ports = [settings.server.port, settings.cluster.port, settings.http.port]
-    remedy = f"change the port in {OWN_SETTINGS}, and run `ironkv init` again"
-    _check_ports(ports, "the node", pids[node], remedy)
+    if not _can_import("ironkv"):
+        raise Refused(
+            f"the services cannot run IronKV from {PROGRAMS.parent}. Install it there with the system's "
+            "Python, readable for all users: docs/guides/production.md#install-ironkv"
+        )
+    wanted = _proxy_files(content, inventory)
+    if node:
+        _check_node(content, node, pids[node])
+        wanted += _node_files(content, inventory, node)
     ports = [inventory.proxy_port, inventory.proxy_port + 1]
     _check_ports(ports, "the proxy", pids[PROXY], "choose another `ironkv init --proxy-port`")
 
-    files = [file for file in _files(content, inventory, node) if not _is_installed(file)]
+    files = [file for file in wanted if not _is_installed(file)]
     outdated = [
         service
         for service, pid in pids.items()
@@ -142,22 +144,23 @@ def run(options: argparse.Namespace) -> int:
         )
     ]
     stopped = [service for service, pid in pids.items() if not pid and STARTED.exists()]
+    machine = inventory.host if node else socket.gethostname()
     with arguments.commentary(options):
         for change in _changes(files, pids):
-            print(f"{inventory.host}: {'would ' * options.dry_run}{change.description}", flush=True)
+            print(f"{machine}: {'would ' * options.dry_run}{change.description}", flush=True)
             if not options.dry_run:
                 change.make()
         if not options.dry_run:
-            running = "" if stopped else ", and the node and the proxy are running"
-            print(f"{inventory.host}: the bundle is installed{running}")
+            running = ", and the node and the proxy are running" if node else ", and the proxy is running"
+            print(f"{machine}: the bundle is installed{'' if stopped else running}")
         for service in stopped:
             advice = f"To start it, run `systemctl enable --now {service}`"  # it may be disabled, too
-            print(f"{inventory.host}: {service} is not running. {advice}")
+            print(f"{machine}: {service} is not running. {advice}")
         for service in outdated:
             advice = "Do a rolling restart: docs/guides/upgrade.md#rolling-restart-and-upgrade"
             if service == PROXY:
                 advice = f"Run `systemctl restart {PROXY}`"
-            print(with_full_paths(f"{inventory.host}: {service} still runs with its old settings. {advice}"))
+            print(with_full_paths(f"{machine}: {service} still runs with its old settings. {advice}"))
     if options.json:
         written = [str(file.path) for file in files]
         output.as_json({"written": written, "needs_restart": outdated, "stopped": stopped})
@@ -175,15 +178,21 @@ def _check_machine(inventory: Inventory, installed: Inventory | None, *, is_behi
                 "this machine belongs to another cluster, whose bundle came from another folder of `ironkv "
                 "init`. Use that folder, or see docs/reference/files.md#uninstall"
             )
-        if installed.host != inventory.host:
+        if installed.host == inventory.host:
+            return
+        if inventory.host == PROXY_ONLY:
+            raise Refused(
+                f"this bundle is for a machine without a node, but this machine is {installed.host}. Its own "
+                f"bundle, {bundle.file_name(installed.host)}, includes the proxy"
+            )
+        if installed.host != PROXY_ONLY:
             raise Refused(f"this bundle is for {inventory.host}, but this machine is {installed.host}")
-        return
     for file in (*INSTALLED.glob("*.toml"), INSTALLED / "tools.env"):
         if file.exists():
             raise Refused(f"{file} was written by hand, so this machine may belong to another cluster")
     # A new node stores its list of founders, and would wait for a misspelled one even after a correction.
     addresses = {host: _resolve(host) for host in inventory.hosts}
-    if not (is_behind_nat or _is_this_machine(addresses[inventory.host])):
+    if not (is_behind_nat or inventory.host == PROXY_ONLY or _is_this_machine(addresses[inventory.host])):
         raise Refused(
             f"this bundle is for {inventory.host}, which is not an address of this machine "
             f"({socket.gethostname()}). If the other nodes do reach this machine there, add --behind-nat"
@@ -193,7 +202,7 @@ def _check_machine(inventory: Inventory, installed: Inventory | None, *, is_behi
 def _check_up_to_date(inventory: Inventory, installed: Inventory) -> None:
     if inventory.revisions[: len(installed.revisions)] != installed.revisions:
         raise Refused(
-            f"this bundle is outdated: {installed.host} has got later changes of the settings, the secrets "
+            "this bundle is outdated: this machine has got later changes of the settings, the secrets "
             "or the machines. Run `ironkv init` in the newest copy of the folder. If that copy is lost, "
             "repeat those changes in this one, and add --force"
         )
@@ -220,6 +229,20 @@ def _is_this_machine(addresses: list[Any]) -> bool:
     return False
 
 
+def _check_node(content: dict[str, bytes], node: str, pid: str) -> None:
+    """Check that the bundle's node can run here. `node` is its service, and `pid` is empty if it is stopped."""
+    settings = checked(tomllib.loads(content[bundle.SETTINGS].decode()), "the bundle")
+    _check_certificate(content[CERTIFICATE])
+    if settings.archive.url and not _can_import("obstore, pyrage"):
+        raise Refused("the archive needs the extra `archive`: see docs/guides/install.md#the-extra-archive")
+    _check_memory(settings)
+    _check_data_directory(DATA / settings.node.id, settings)
+    if pid:
+        _check_same_ports(settings, node)
+    ports = [settings.server.port, settings.cluster.port, settings.http.port]
+    _check_ports(ports, "the node", pid, f"change the port in {OWN_SETTINGS}, and run `ironkv init` again")
+
+
 def _check_certificate(pem: bytes) -> None:
     certificate, *_ = x509.parse(pem)
     if time.time() > certificate.not_after:
@@ -230,25 +253,15 @@ def _check_certificate(pem: bytes) -> None:
         )
 
 
-def _check_programs(settings: Settings) -> None:
-    """Check that a user without privileges can run IronKV, with the packages that the settings need."""
-
-    def can_import(modules: str) -> bool:
-        with contextlib.suppress(OSError):
-            command = [f"{PROGRAMS}/python", "-I", "-c", f"import {modules}"]
-            done = subprocess.run(
-                command, user=NOBODY, group=NOBODY, extra_groups=[], cwd="/", env={}, capture_output=True
-            )
-            return done.returncode == 0
-        return False
-
-    if not can_import("ironkv"):
-        raise Refused(
-            f"the services cannot run IronKV from {PROGRAMS.parent}. Install it there with the system's "
-            "Python, readable for all users: docs/guides/production.md#install-ironkv"
+def _can_import(modules: str) -> bool:
+    """Return whether a user without privileges can import these modules with the Python of the services."""
+    with contextlib.suppress(OSError):
+        command = [f"{PROGRAMS}/python", "-I", "-c", f"import {modules}"]
+        done = subprocess.run(
+            command, user=NOBODY, group=NOBODY, extra_groups=[], cwd="/", env={}, capture_output=True
         )
-    if settings.archive.url and not can_import("obstore, pyrage"):
-        raise Refused("the archive needs the extra `archive`: see docs/guides/install.md#the-extra-archive")
+        return done.returncode == 0
+    return False
 
 
 def _check_memory(settings: Settings) -> None:
@@ -325,32 +338,39 @@ def _check_ports(ports: list[int], user: str, pid: str, remedy: str) -> None:
 # -- changes
 
 
-def _files(content: dict[str, bytes], inventory: Inventory, node: str) -> list[_WantedFile]:
-    """Return the files that this machine should have. The inventory comes first, to claim the machine."""
-    name = node_id(inventory.host)
-    settings_file = INSTALLED / f"{name}.toml"
-    is_same = _same_to_running_node(_content_of(settings_file), content[bundle.SETTINGS])
-    shell = inventory.shell_files(INSTALLED)
-    proxy = (
+def _proxy_files(content: dict[str, bytes], inventory: Inventory) -> list[_WantedFile]:
+    """Return the files that every machine has. The inventory comes first, to claim the machine."""
+    environment = (
         f"IRONKV_ENDPOINTS={inventory.endpoints}\n"
         f"IRONKV_CACERT={INSTALLED / AUTHORITY}\n"
         f"IRONKV_PROXY_PORTS='--port {inventory.proxy_port} --fail-fast-port {inventory.proxy_port + 1}'\n"
     )
-    units = {"ironkv@.service": node, f"{PROXY}.service": PROXY}
     return [
         _WantedFile(INSTALLED / INVENTORY, content[INVENTORY], 0o644),
         _WantedFile(INSTALLED / AUTHORITY, content[AUTHORITY], 0o644),
+        _WantedFile(INSTALLED / "generated" / "proxy.env", environment.encode(), 0o644, PROXY),
+        _unit(f"{PROXY}.service", PROXY),
+    ]
+
+
+def _node_files(content: dict[str, bytes], inventory: Inventory, node: str) -> list[_WantedFile]:
+    """Return the further files of a machine that runs the service `node`."""
+    name = node_id(inventory.host)
+    settings_file = INSTALLED / f"{name}.toml"
+    is_same = _same_to_running_node(_content_of(settings_file), content[bundle.SETTINGS])
+    shell = inventory.shell_files(INSTALLED)
+    return [
         _WantedFile(INSTALLED / CERTIFICATE, content[CERTIFICATE], 0o640),
         _WantedFile(settings_file, content[bundle.SETTINGS], 0o640, "" if is_same else node),
         _WantedFile(INSTALLED / "generated" / f"{name}.env", content[bundle.CREDENTIALS], 0o600, node),
-        _WantedFile(INSTALLED / "generated" / "proxy.env", proxy.encode(), 0o644, PROXY),
         _WantedFile(INSTALLED / ADMIN_SECRET, content[ADMIN_SECRET], 0o600),
         *(_WantedFile(INSTALLED / each, shell[each], 0o755 if "bin/" in each else 0o644) for each in shell),
-        *(
-            _WantedFile(UNITS / unit, shared_file(f"deploy/systemd/{unit}").read_bytes(), 0o644, service)
-            for unit, service in units.items()
-        ),
+        _unit("ironkv@.service", node),
     ]
+
+
+def _unit(name: str, service: str) -> _WantedFile:
+    return _WantedFile(UNITS / name, shared_file(f"deploy/systemd/{name}").read_bytes(), 0o644, service)
 
 
 def _same_to_running_node(old: bytes | None, new: bytes) -> bool:
@@ -370,14 +390,16 @@ def _same_to_running_node(old: bytes | None, new: bytes) -> bool:
 
 
 def _changes(files: list[_WantedFile], pids: dict[str, str]) -> Iterator[_PlannedChange]:
-    try:
-        grp.getgrnam(USER)
-    except KeyError:  # Debian's `adduser --system` creates a user without a group
-        yield _PlannedChange(f"create the group {USER}", partial(_run, "groupadd", "--system", USER))
-    try:
-        pwd.getpwnam(USER)
-    except KeyError:
-        yield _PlannedChange(f"create the user {USER}", _create_user)
+    for service in pids:
+        user = PROXY if service == PROXY else USER
+        try:
+            grp.getgrnam(user)
+        except KeyError:  # Debian's `adduser --system` creates a user without a group
+            yield _PlannedChange(f"create the group {user}", partial(_run, "groupadd", "--system", user))
+        try:
+            pwd.getpwnam(user)
+        except KeyError:
+            yield _PlannedChange(f"create the user {user}", partial(_create_user, user))
     for file in files:
         yield _PlannedChange(f"write {file.path}", partial(_install, file, pids.get(file.read_by, "")))
     if COMMAND_LINK.parent.is_dir() and not os.path.lexists(COMMAND_LINK):
@@ -397,7 +419,7 @@ def _content_of(path: Path) -> bytes | None:
 
 
 def _group_of(file: _WantedFile) -> int:
-    """Return the id of the file's group. Raises KeyError while the group of the services does not exist."""
+    """Return the id of the file's group. Raises KeyError while the group of the node does not exist."""
     return grp.getgrnam(USER).gr_gid if file.mode == 0o640 else 0
 
 
@@ -428,8 +450,9 @@ def _install(file: _WantedFile, outdated_pid: str) -> None:
         os.fchmod(out.fileno(), file.mode)
 
 
-def _create_user() -> None:
-    _run("useradd", "--system", "--gid", USER, "--home-dir", str(DATA), "--shell", "/usr/sbin/nologin", USER)
+def _create_user(user: str) -> None:
+    home = str(DATA) if user == USER else "/nonexistent"
+    _run("useradd", "--system", "--gid", user, "--home-dir", home, "--shell", "/usr/sbin/nologin", user)
 
 
 def _start(service: str) -> None:

@@ -30,8 +30,10 @@ ADMIN_SECRET: Final = "admin.secret"
 INSTALLED: Final = Path("/etc/ironkv")
 DATA: Final = Path("/var/lib/ironkv")
 """Folder with the data directories, as in deploy/systemd/ironkv@.service."""
+PROXY_ONLY: Final = "proxy"
+"""Stands in for the host in the bundle of the application's machines, which run a proxy but no node."""
 
-_RESERVED: Final = ("archive", "proxy", "tools")
+_RESERVED: Final = ("archive", PROXY_ONLY, "tools")
 """Names that no node may have, because a node's unit reads /etc/ironkv/NAME.env."""
 _is_host_name = re.compile(r"(?=.{1,253}$)[a-z0-9][a-z0-9_-]{0,62}(\.[a-z0-9][a-z0-9_-]{0,62})*").fullmatch
 
@@ -71,7 +73,7 @@ class Inventory(NamedTuple):
     counter would not do, because it also rises in an outdated copy of the folder.
     """
     host: str = ""
-    """Machine that this copy of the inventory is for; empty in the folder of `ironkv init`."""
+    """Machine that this copy of the inventory is for, or `PROXY_ONLY`. Empty in the folder of `init`."""
 
     @classmethod
     def parse(cls, content: bytes, source: object) -> Inventory:
@@ -79,7 +81,8 @@ class Inventory(NamedTuple):
         try:
             found = cls(**json.loads(content))
             types = [*map(type, found)]
-            if types != [str, list, int, int, list, str] or found.host not in ("", *found.hosts):
+            is_for_known_host = found.host in ("", PROXY_ONLY, *found.hosts)
+            if types != [str, list, int, int, list, str] or not is_for_known_host:
                 raise ValueError("a field has a wrong value")
             return found._replace(hosts=[*map(checked_host, found.hosts)])
         except (ValueError, TypeError, AttributeError) as error:
