@@ -179,7 +179,28 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
         actions = subparsers(subparsers(parser)[chosen.name])
         words[1:] = _moved_to_front(words[1:], actions) or [chosen.default_action, *words[1:]]
     commands = subparsers(parser)
+    if chosen.name == "proxy":
+        words = _with_joined_bind(words)
     return parser.parse_words(_with_url_option(_with_bare_directories(words, commands), commands))
+
+
+def _with_joined_bind(words: list[str]) -> list[str]:
+    """Rewrite `--bind 127.0.0.1 -::1`, as in redis.conf, to one word.
+
+    The addresses end at the next option, or at the address of a node, which has a port. argparse would take
+    the second address for a node, or for an option.
+    """
+    joined: list[str] = []
+    for word in words:
+        last = joined[-1] if joined else ""
+        is_host = not (word.startswith("--") or word == "-h" or _is_url(word) or _is_address(word))
+        if is_host and last == "--bind":
+            joined[-1] = f"--bind={word}"
+        elif is_host and last.startswith("--bind="):
+            joined[-1] = f"{last} {word}"
+        else:
+            joined.append(word)
+    return joined
 
 
 def _with_bare_directories(words: list[str], commands: Mapping[str, argparse.ArgumentParser]) -> list[str]:

@@ -97,7 +97,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "then exits",
     )
     option = parser.add_argument_group("clients").add_argument
-    option("--bind", default="127.0.0.1 -::1", help="addresses to listen on (default: 127.0.0.1 -::1)")
+    option(
+        "--bind",
+        default="127.0.0.1 -::1",
+        metavar="ADDRESS",
+        help="one or more addresses to listen on, as in redis.conf (default: 127.0.0.1 -::1)",
+    )
     option("--port", type=port, default=6379, help="port for clients, 0 for none (default: 6379)")
     option(
         "--fail-fast-port",

@@ -178,3 +178,18 @@ def test_the_command_lines_of_the_documents_are_valid(capsys: pytest.CaptureFixt
             if ended.code:
                 wrong[line] = capsys.readouterr().err
     assert not wrong
+
+
+@pytest.mark.parametrize(
+    ("line", "bind", "nodes"),
+    [
+        ("--bind 127.0.0.1 172.17.0.1", "127.0.0.1 172.17.0.1", []),
+        ("--bind -::1 * ::* --port 6390 node1", "-::1 * ::*", [("node1", 6379)]),
+        ("--bind=127.0.0.1 -::1 node1:7000 node2", "127.0.0.1 -::1", [("node1", 7000), ("node2", 6379)]),
+        ("node1 --bind 0.0.0.0 ::1", "0.0.0.0 ::1", [("node1", 6379)]),
+        ("--bind :: [fd00::1]:7000", "::", [("fd00::1", 7000)]),
+    ],
+)
+def test_proxy_takes_no_address_of_bind_for_a_node(line: str, bind: str, nodes: list[object]) -> None:
+    options = parse(["proxy", *line.split()])
+    assert (options.bind, options.nodes) == (bind, nodes)

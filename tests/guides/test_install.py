@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -116,6 +117,9 @@ def test_proxy_runs_without_access_to_a_node(network: Machines) -> None:
     assert network.attempt("node1", "id ironkv")[0] != 0
     assert network.run("node1", "find /etc/ironkv ! -perm -o=r") == ""
     assert json.loads(network.run("node1", f"{install_proxy} --json 2>/dev/null"))["written"] == []
+    private = "install -m 600 /etc/ironkv/ca.pem /etc/private.pem"
+    proxy = f"runuser -u ironkv-proxy -- {IRONKV} proxy --port 6390 --tls --cacert /etc/private.pem node1:7000"
+    assert re.search("Permission denied.*/etc/private.pem", network.attempt("node1", f"{private}\n{proxy}")[1])
 
     # The machine gets a node later.
     assert_refused(network, INSTALL.replace("node1", "node2"), "not an address of this machine")

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import errno
 import getpass
 import os
 import re
@@ -260,11 +259,14 @@ def context_of(given: argparse.Namespace) -> ssl.SSLContext | None:
         if given.insecure:
             context.verify_mode = ssl.CERT_NONE
         if given.cert:
-            _must_exist(given.cert, given.key)
+            _must_be_readable(given.cert, given.key)
             try:
                 context.load_cert_chain(given.cert, given.key)
             except ssl.SSLError:
-                raise WrongUsage("--cert and --key must be a certificate and its key in PEM format") from None
+                names = " and ".join(filter(None, (given.cert, given.key)))
+                raise WrongUsage(
+                    f"--cert and --key must be a certificate and its key in PEM format: check {names}"
+                ) from None
     return context
 
 
@@ -287,7 +289,9 @@ def context_source(given: argparse.Namespace) -> ContextSource | None:
 
 def tls_context(cacert: str | None, cacertdir: str | None = None) -> ssl.SSLContext:
     """Return a context that trusts these authorities, or those of the system. Raises Refused, OSError."""
-    _must_exist(cacert, cacertdir)
+    _must_be_readable(cacert)
+    if cacertdir:
+        os.listdir(cacertdir)
     try:
         context = ssl.create_default_context(cafile=cacert, capath=cacertdir)
     except ssl.SSLError:
@@ -296,8 +300,8 @@ def tls_context(cacert: str | None, cacertdir: str | None = None) -> ssl.SSLCont
     return context
 
 
-def _must_exist(*files: str | None) -> None:
-    """Raise FileNotFoundError with the file's name, which the errors of the ssl module lack."""
+def _must_be_readable(*files: str | None) -> None:
+    """Raise OSError with the file's name, which the errors of the ssl module lack."""
     for file in files:
-        if file and not os.path.exists(file):
-            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), file)
+        if file:
+            Path(file).open("rb").close()

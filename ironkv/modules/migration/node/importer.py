@@ -329,11 +329,11 @@ class RedisImporter(Feature, ReplyReceiver):
         """Return a context for the source or a Sentinel. Their threads call this. Raises OSError."""
         files = self.settings.tls.files
         own = files.own(as_client=True)
-        setting = "tls.ca_cert_file"
+        setting = f"tls.ca_cert_file {files.authority}"
         try:
             context = ssl.create_default_context(cafile=files.authority or None)
             if own.path:  # by default, Redis and Sentinel demand a certificate of each client
-                setting = own.setting
+                setting = f"{own.setting} {own.path}, {own.key_setting} {own.key_path}"
                 context.load_cert_chain(own.path, own.key_path or None, password="")
         except OSError as error:
             raise OSError(f"{setting}: {error}") from None
