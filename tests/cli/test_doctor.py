@@ -205,6 +205,7 @@ def test_healthy_cluster_has_no_findings() -> None:
         (disk_with(GIB, spare=960 << 20), Level.WARNING, "disk space", "another 960.0 MiB"),
         (disk_with(5 * GIB, spare=4 * GIB), Level.WARNING, "disk space", "5.00 GiB of free disk space"),
         ({"connected_clients": "10000"}, Level.TROUBLE, "clients", "has reached maxclients"),
+        ({"connected_clients": "7001"}, Level.WARNING, "clients", "a failover can lock out"),
         ({"raft_leader": ""}, Level.TROUBLE, "leader", "not followed by node2"),
         ({"paused_all_milliseconds": "9000"}, Level.TROUBLE, "clients", "for another 9 s"),
         ({"recent_replica_differences": "1"}, Level.TROUBLE, "replicas", "different data"),

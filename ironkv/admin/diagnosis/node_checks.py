@@ -21,7 +21,13 @@ from ironkv.system.progress import progress_of
 from ironkv.system.units import duration, size
 
 NEAR: Final = 0.9
-"""Share of `maxclients` or `maxmemory` from which the limit is near."""
+"""Share of `maxmemory` from which the limit is near."""
+MANY_CLIENTS: Final = 0.7
+"""Share of `maxclients` above which a warning is due.
+
+The proxies together admit more clients than the leader. At the limit, a failover can therefore give the place
+of a connected client to a new one.
+"""
 JOURNAL_FULL: Final = 0.8
 FULL_DISK_GUIDE: Final = "See docs/guides/repair.md#a-full-disk"
 STUCK_S: Final = 5
@@ -345,10 +351,12 @@ def _clients(node: NodeStatus) -> Iterator[Finding]:
         yield trouble(
             "clients", f"{node.id} has reached maxclients ({maximum:,}), and rejects new clients. {advice}"
         )
-    elif maximum > 0 and connected > NEAR * maximum:
+    elif maximum > 0 and connected > MANY_CLIENTS * maximum:
         yield warning(
             "clients",
-            f"{node.id} has {connected:,} of {maximum:,} clients and will soon reject new ones. {advice}",
+            f"{node.id} has {connected:,} of {maximum:,} clients. At that limit, it rejects new ones, and a "
+            f"failover can lock out connected ones. {advice}: see "
+            "docs/guides/proxy.md#limit-the-number-of-clients",
         )
     elif (count := node.number("recent_rejected_connections")) > 0:
         yield warning(
