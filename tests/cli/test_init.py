@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -253,6 +254,29 @@ def test_lost_file_is_not_replaced_silently(name: str) -> None:
     run(*NODES)
     (FOLDER / name).unlink()
     assert run() == exit_status.NO_INPUT
+
+
+@pytest.mark.parametrize("user", ["admin", "app", "backup", "monitor", "default"])
+def test_edited_password_is_reported_until_the_cluster_has_it(
+    user: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    run(*NODES)
+    working = (FOLDER / "admin.secret").read_bytes()
+    assert "has changed" not in capsys.readouterr().out
+    for password in ("the-first-new-password", "the-second-new-password", "the-second-new-password"):
+        (FOLDER / f"{user}.secret").write_text(password)
+        assert run() == 0
+        printed, warnings = capsys.readouterr()
+        assert re.findall(r"ACL SETUSER (\w+)", printed) == [user, user]
+        assert password not in printed
+        assert f"the old password of {user} stays valid" in warnings
+        assert bundle_of("node1")["admin.secret"] == working
+        assert f"{endpoints_from(parse(['status', f'--dir={FOLDER}']))[0].password}\n".encode() == working
+
+    (FOLDER / f"{user}.secret.old").unlink()
+    assert run() == 0
+    assert "has changed" not in capsys.readouterr().out
+    assert bundle_of("node1")["admin.secret"].strip() == (FOLDER / "admin.secret").read_bytes().strip()
 
 
 def test_foreign_folder_is_left_alone() -> None:

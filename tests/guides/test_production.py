@@ -81,7 +81,7 @@ def set_up(site: Installation, *, has_redis: bool) -> None:
     printed += site.machines.run(ADMIN, install)
     site.check_doctor()
     findings = site.machines.attempt(ADMIN, doctor)[1]
-    for subject in ("certificates", "proxies", "archive"):
+    for subject in ("certificates", "proxies", "archive", "passwords"):
         assert f"✓ {subject}" in findings, findings
     assert "✓ nodes" in site.machines.attempt("node2", "ironkv doctor")[1]  # from the installed files
     site.run(". ./bucket.env\n" + "".join(blocks_of("production.md", "Test the restore")))
@@ -171,15 +171,37 @@ def run_ids(site: Installation) -> set[str]:
     return {site.run(f"redis-cli -h {node} INFO server | grep -E '^(process|run)_id'") for node in NODES}
 
 
-def change_the_password(site: Installation) -> None:
-    add_new, remove_old = blocks_of("security.md", "Change a password")
-    site.run(f"cp {FOLDER}/app.secret old.secret\ncd {FOLDER}\n{add_new}")
-    transfer_leadership(site)
-    site.application.connect_to(site.url_of("app.secret.new"))
-    site.run(f"cd {FOLDER}\n{remove_old}")
-    assert OLD_SETTINGS not in install_new_bundles(site)
-    transfer_leadership(site)
-    assert "WRONGPASS" in site.attempt("IRONKV_PASSWORD=$(cat old.secret) redis-cli --user app PING")[1]
+def password_findings(site: Installation) -> str:
+    """Return what the doctor says about the folder's passwords, in a shell without the tools' environment."""
+    findings = site.machines.attempt(ADMIN, f"ironkv doctor --dir {FOLDER}")[1]
+    return "\n".join(line for line in findings.splitlines() if " passwords: " in line)
+
+
+def change_the_passwords(site: Installation) -> None:
+    (commands,) = blocks_of("security.md", "Change a password in the production setup")
+    for user in ("app", "admin"):
+        edit, init = filled(commands, {"app": user}).splitlines()
+        site.run(f"cp {FOLDER}/{user}.secret old.secret\n{edit}")
+        assert f"rejects the password in {FOLDER}/{user}.secret" in password_findings(site)
+        printed = site.machines.run(ADMIN, init)
+        add_new, remove_old = (line for line in printed.splitlines() if "ACL SETUSER" in line)
+
+        # The operator overlooks the printed commands at first.
+        assert add_new in install_new_bundles(site)
+        site.run("redis-cli -e PING")
+        site.run("redis-cli -e PING", on="node2")
+
+        site.run(add_new)
+        assert remove_old.strip() in password_findings(site)
+        transfer_leadership(site)
+        site.application.connect_to(site.url_of("app.secret"))
+        assert OLD_SETTINGS not in install_new_bundles(site)
+        site.run(remove_old)
+        assert password_findings(site).startswith("✓")
+        site.run("redis-cli -e PING", on="node2")
+        transfer_leadership(site)
+        old_login = f"IRONKV_PASSWORD=$(cat old.secret) redis-cli --user {user} PING"
+        assert "WRONGPASS" in site.attempt(old_login)[1]
 
 
 def renew_the_certificates(site: Installation) -> None:
@@ -321,7 +343,7 @@ NODE_IS_DOWN = ("IronKVClusterError", "IronKVNodeDown")
 """Alerts that monitoring.md announces for a node that is down for 30 s or for a minute."""
 WEEK: dict[Callable[[Installation], None], tuple[str, ...]] = {
     migrate_from_redis: (),
-    change_the_password: (),
+    change_the_passwords: (),
     renew_the_certificates: (),
     change_maxmemory: (),
     replace_a_machine: NODE_IS_DOWN,

@@ -227,7 +227,7 @@ def endpoints_from(options: argparse.Namespace) -> list[Access]:
             given.user = ""
         # A password without a user may be in the environment for another server, such as the old Redis.
         if not (given.user or given.askpass or "password" in options):
-            password = inventory.read_secret(folder / inventory.ADMIN_SECRET)
+            password = inventory.admin_password(folder)
         context = tls_context(str(folder / inventory.AUTHORITY))
         user = given.user or inventory.ADMIN
         return [Access(each, listed.port, user, password, context) for each in listed.hosts]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Final
 
 from rich.markup import escape
@@ -22,6 +23,8 @@ from ironkv.cli.online import disk
 from ironkv.cli.online.connection_options import add_options, endpoints_from
 from ironkv.cli.online.shard_queries import read_cluster
 from ironkv.cli.pages import with_full_paths
+from ironkv.cli.production import passwords
+from ironkv.cli.production.inventory import Inventory
 
 MARKS: Final = {
     Level.FINE: "[green]✓[/green]",
@@ -33,7 +36,8 @@ MARKS: Final = {
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = (
-        "The exit status is 0 without problems, 1 if there are only warnings, and 2 if there is an error."
+        "With --dir and the folder of `ironkv init`, the doctor also compares the folder's passwords with the "
+        "cluster's. The exit status is 0 without problems, 1 if there are only warnings, and 2 if there is an error."
     )
     parser.add_argument(
         "--data-dir",
@@ -50,22 +54,38 @@ def run(options: argparse.Namespace) -> int:
     endpoints = endpoints_from(options)
     if options.data_dir is not None and not must_exist(options.data_dir).is_dir():
         raise WrongUsage(f"--data-dir: {options.data_dir} is not a directory")
+    folder = _folder_of_init(options)
     try:
-        found = judge(read_cluster(choose_endpoint(endpoints)))
+        access = choose_endpoint(endpoints)
+        found = judge(read_cluster(access))
+        if folder is not None:
+            found += passwords.judge(folder, access)
     except NoLeader as error:
         found = [trouble("leader", str(error))]
     except Unreachable as error:
-        if is_rejected_login(error):
+        if not is_rejected_login(error):
+            found = [_no_answer(error)]
+        elif folder is not None and (rejection := passwords.judge_rejection(folder, endpoints[0])):
+            found = [rejection]
+        else:
             raise
-        found = [
-            trouble(
-                "nodes", f"the node does not answer: {error}. Check that it is running, and read its log file"
-            )
-        ]
     if options.data_dir is not None:
         found += disk.judge(options.data_dir)
     _print([each._replace(text=with_connection(each.text, options)) for each in found], options.json)
     return worst(found).rank
+
+
+def _folder_of_init(options: argparse.Namespace) -> Path | None:
+    """Return the folder of `ironkv init`, if --dir names one."""
+    folder: Path | None = getattr(options, "dir", None)
+    inventory = None if folder is None else Inventory.read(folder)
+    return folder if inventory is not None and not inventory.host else None
+
+
+def _no_answer(error: Unreachable) -> Finding:
+    return trouble(
+        "nodes", f"the node does not answer: {error}. Check that it is running, and read its log file"
+    )
 
 
 def _print(found: Sequence[Finding], as_json: bool) -> None:

@@ -13,5 +13,6 @@ docs/decisions/0073-init-and-install.md gives the reasons, and docs/reference/fi
     bundle      the format of a bundle
     init        the first command
     credentials the archive's credentials, for `init`
+    passwords   edited passwords, for `init` and the doctor
     install     the second command
 """

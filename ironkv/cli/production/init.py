@@ -1,6 +1,6 @@
 """`ironkv init`: creates or updates the folder of a cluster, and writes a bundle for each machine.
 
-All files are computed and checked before the first one is written, and each is replaced atomically. The
+All files are computed and checked before the first one is replaced, and each is replaced atomically. The
 inventory of a new folder lists no machine until all secrets are on disk. Until then, no bundle exists, so a
 repeated run may create new secrets. After that, a missing secret is an error, because the cluster would not
 know a new one.
@@ -28,14 +28,16 @@ from ironkv import exit_status
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage, user_name
 from ironkv.cli.pages import shared_file, with_full_paths
-from ironkv.cli.production import bundle, credentials
+from ironkv.cli.production import bundle, credentials, passwords
 from ironkv.cli.production.inventory import (
+    ADMIN,
     ADMIN_SECRET,
     AUTHORITY,
     INVENTORY,
     PROXY_ONLY,
     Inventory,
     address,
+    admin_password,
     checked_host,
     node_id,
     read_secret,
@@ -162,13 +164,18 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
         bundle.CREDENTIALS: credentials.encode(variables),
     }
     if before.hosts:
-        passwords = {name: read_secret(folder / f"{name}.secret") for name in SECRETS}
+        stored = {name: read_secret(folder / f"{name}.secret") for name in SECRETS}
+        # This is saved first, because the bundles that are about to be replaced may have the only copy of
+        # the administrator's working password.
+        _write(folder, passwords.edits_since_last_run(folder, before.hosts, stored))
+        admin = admin_password(folder)
         key = (folder / AUTHORITY_KEY).read_bytes()
         trusted = (folder / AUTHORITY).read_bytes()
     else:
-        passwords = {name: secrets.token_hex(32) for name in SECRETS}
+        stored = {name: secrets.token_hex(32) for name in SECRETS}
+        admin = stored[ADMIN]
         key, trusted = create_authority(before.id)
-        files |= {f"{name}.secret": f"{password}\n".encode() for name, password in passwords.items()}
+        files |= {f"{name}.secret": f"{password}\n".encode() for name, password in stored.items()}
         files[AUTHORITY_KEY] = key
     files[AUTHORITY] = trusted
     try:
@@ -178,7 +185,7 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
             f"{folder / AUTHORITY_KEY} and {AUTHORITY} cannot be used: {error}", exit_status.FATAL_ERROR
         ) from None
 
-    trees = {host: node_settings(own.unwrap(), host, hosts, passwords) for host in hosts}
+    trees = {host: node_settings(own.unwrap(), host, hosts, stored) for host in hosts}
     settings = checked(trees[hosts[0]], OWN_SETTINGS)
     proxy_port = options.proxy_port or before.proxy_port
     if {proxy_port, proxy_port + 1} & {settings.server.port, settings.cluster.port, settings.http.port}:
@@ -202,7 +209,7 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
                 bundle.SETTINGS: (HEADING + tomlkit.dumps(tree)).encode(),
                 CERTIFICATE: certificate,
                 AUTHORITY: _only_certificates(trusted),
-                ADMIN_SECRET: f"{passwords['admin']}\n".encode(),
+                ADMIN_SECRET: f"{admin}\n".encode(),
                 bundle.CREDENTIALS: files[bundle.CREDENTIALS] if settings.archive.url else b"",
             }
         )
@@ -226,6 +233,7 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
         )
         print(with_full_paths(note))
     _print_next_steps(folder, before, inventory, settings)
+    passwords.print_unfinished_changes(folder)
     return hosts
 
 

@@ -5,7 +5,7 @@ either of them in the same way:
 
     cluster.json   the inventory
     ca.pem         the certificate authority
-    admin.secret   the password of the user `admin`
+    admin.secret   the password of the user `admin`; admin.secret.old overrides it (see `passwords`)
     tools.env      the same connection as environment variables, for a shell
     bin/redis-cli  runs the real redis-cli with that connection
 """
@@ -40,14 +40,14 @@ _is_host_name = re.compile(r"(?=.{1,253}$)[a-z0-9][a-z0-9_-]{0,62}(\.[a-z0-9][a-
 _TOOLS_ENV: Final = """\
 # Written by IronKV. Load this file into a shell with the command `.`, and the tools need no options.
 export IRONKV_ENDPOINTS={endpoints} IRONKV_CACERT={folder}/ca.pem
-export IRONKV_USER=admin IRONKV_PASSWORD="$(cat {folder}/admin.secret)"
+export IRONKV_USER=admin IRONKV_PASSWORD="{password}"
 DATA={data}
 PATH={folder}/bin:$PATH
 """
 _REDIS_CLI: Final = """\
 #!/bin/sh -e
 # Written by IronKV. Runs redis-cli as the user admin. Your own options, such as -h, override those below.
-REDISCLI_AUTH=${{IRONKV_PASSWORD:-$(cat {folder}/admin.secret)}}
+REDISCLI_AUTH=${{IRONKV_PASSWORD:-{password}}}
 export REDISCLI_AUTH
 # Without this script's folder in the PATH, the next line finds the real redis-cli.
 PATH=$(printf '%s\\n' "$PATH" | tr : '\\n' | grep -vxF -e "${{0%/*}}" -e "${{0%/*}}/" | paste -s -d : -)
@@ -108,8 +108,10 @@ class Inventory(NamedTuple):
     def shell_files(self, folder: Path) -> dict[str, bytes]:
         """Return the content of `tools.env` and `bin/redis-cli` for a folder. Neither contains a secret."""
         quoted = shlex.quote(str(folder.absolute()))
-        environment = _TOOLS_ENV.format(endpoints=shlex.quote(self.endpoints), folder=quoted, data=DATA)
-        script = _REDIS_CLI.format(host=self.host or self.hosts[0], port=self.port, folder=quoted)
+        password = f"$(cat {quoted}/{ADMIN_SECRET}.old 2>/dev/null || cat {quoted}/{ADMIN_SECRET})"
+        values = {"folder": quoted, "password": password}
+        environment = _TOOLS_ENV.format(endpoints=shlex.quote(self.endpoints), data=DATA, **values)
+        script = _REDIS_CLI.format(host=self.host or self.hosts[0], port=self.port, **values)
         return {"tools.env": os.fsencode(environment), "bin/redis-cli": os.fsencode(script)}
 
 
@@ -135,6 +137,12 @@ def node_id(host: str) -> str:
 
 def address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def admin_password(folder: Path) -> str:
+    """Return the password of `admin` that the cluster knows. Raises Refused, OSError."""
+    old = folder / f"{ADMIN_SECRET}.old"
+    return read_secret(old if old.exists() else folder / ADMIN_SECRET)
 
 
 def read_secret(file: Path) -> str:

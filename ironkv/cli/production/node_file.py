@@ -68,10 +68,7 @@ def node_settings(own: Tree, host: str, hosts: Sequence[str], secrets: Mapping[s
     port = given.server.port
     ports = {"port": port, "cluster_port": given.cluster.port, "http_port": given.http.port}
     # With only the hashes, a stolen settings file does not reveal the passwords.
-    users = [
-        f"{name} on #{hashlib.sha256(secrets[name].encode()).hexdigest()} {rules}\n"
-        for name, rules in USERS.items()
-    ]
+    users = [f"{name} on #{password_hash(secrets[name])} {rules}\n" for name, rules in USERS.items()]
     fixed: dict[str, object] = {
         "node.id": node_id(host),
         "node.data_dir": str(DATA / node_id(host)),
@@ -96,6 +93,11 @@ def node_settings(own: Tree, host: str, hosts: Sequence[str], secrets: Mapping[s
     merge(tree, own)
     merge(tree, nest(fixed))
     return tree
+
+
+def password_hash(password: str) -> str:
+    """Return a password's hash in the form of ACL GETUSER."""
+    return hashlib.sha256(password.encode()).hexdigest()
 
 
 def checked(tree: Tree, source: str) -> Settings:

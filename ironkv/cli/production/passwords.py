@@ -1,0 +1,145 @@
+"""Passwords in the folder of `ironkv init` that differ from those of the cluster.
+
+An operator who has leaked `app.secret` edits that file. But the cluster has stored its users at its first
+start, and only ACL SETUSER changes them. So `init` compares the files with the bundles of its previous run.
+For each edit, it writes a file such as `app.secret.old`, and prints the commands that complete the change.
+The first of them tells the cluster the new password, and deletes that file.
+
+`admin.secret.old` has the old password itself, which the tools and the bundles use as long as the file
+exists. For the other users, the file has only a hash. The doctor does not rely on these files, but compares
+the passwords with the cluster's.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shlex
+import tomllib
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from ironkv.admin.client.access import Access
+from ironkv.admin.client.connection import ErrorReply
+from ironkv.admin.diagnosis.findings import Finding, advice, fine, trouble, warning
+from ironkv.cli import output
+from ironkv.cli.failure import Refused
+from ironkv.cli.pages import with_full_paths
+from ironkv.cli.production import bundle
+from ironkv.cli.production.inventory import ADMIN, ADMIN_SECRET, admin_password, read_secret
+from ironkv.cli.production.node_file import USERS, password_hash
+
+ALL_USERS: Final = (*USERS, "default")
+GUIDE: Final = "docs/guides/security.md#change-a-password-in-the-production-setup"
+
+
+def edits_since_last_run(folder: Path, hosts: Sequence[str], passwords: Mapping[str, str]) -> dict[str, bytes]:
+    """Return the files `USER.secret.old` that the folder needs now. Raises OSError."""
+    for host in hosts:
+        with contextlib.suppress(FileNotFoundError, Refused):  # `init` is about to repair such a bundle
+            with (folder / bundle.file_name(host)).open("rb") as stream:
+                found = edits(bundle.unpack(stream), passwords)
+            # After a second edit, the cluster still has the password from before the first one.
+            return {name: content for name, content in found.items() if not (folder / name).exists()}
+    return {}
+
+
+def edits(installed: Mapping[str, bytes], passwords: Mapping[str, str]) -> dict[str, bytes]:
+    """Return a file `USER.secret.old` for each user whose password is not that in a bundle's files."""
+    server = tomllib.loads(installed[bundle.SETTINGS].decode())["server"]
+    hashes = dict(re.findall(r"^(\S+) on #(\w+)", server["users"], re.MULTILINE))
+    hashes["default"] = password_hash(server["requirepass"])
+    return {
+        f"{user}.secret.old": installed[ADMIN_SECRET] if user == ADMIN else f"#{old}\n".encode()
+        for user, old in hashes.items()
+        if old != password_hash(passwords[user])
+    }
+
+
+def print_unfinished_changes(folder: Path) -> None:
+    """Print the commands that tell the cluster of each edited password."""
+    edited = [user for user in ALL_USERS if (folder / f"{user}.secret.old").exists()]
+    if not edited:
+        return
+    quoted = shlex.quote(str(folder))
+    for user in edited:
+        print(f"\n{user}.secret has changed. Add the new password to the cluster:\n")
+        print(f"  . {quoted}/tools.env")
+        print(f"  {_add_command(folder, user)}")
+        if user == ADMIN:
+            print("\nThen run `ironkv init` again, install the bundles, and remove the old password:\n")
+            print(f"  . {quoted}/tools.env")
+        else:
+            print(f"\nThen restart all clients of {user} with the new password, and remove the old one:\n")
+        print(f"  {_set_command(folder, user, 'resetpass')}")
+    note = (
+        "\nIf the cluster has the new password already, or is not installed yet, only delete the file that ends "
+        f"in .old,\nand run `ironkv init` again. If the old password was stolen, see {GUIDE}."
+    )
+    print(with_full_paths(note), flush=True)
+    output.warn(f"the old password of {' and '.join(edited)} stays valid until you run the commands above")
+
+
+def _add_command(folder: Path, user: str) -> str:
+    """Return the command after which the cluster accepts both passwords of a user."""
+    return f"{_set_command(folder, user)} && rm -f {shlex.quote(str(folder / user))}.secret.old"
+
+
+def _set_command(folder: Path, user: str, *rules: str) -> str:
+    """Return a command that gives a user the password in its file, without showing that password."""
+    file = shlex.quote(str(folder / f"{user}.secret"))
+    return f"""printf '>%s' "$(cat {file})" | redis-cli -e -x ACL SETUSER {" ".join([user, *rules])}"""
+
+
+def judge(folder: Path, access: Access) -> Iterator[Finding]:
+    """Compare the folder's passwords with the cluster's, if `access` may read those. Raises Refused, OSError."""
+    with access.connect() as client:
+        replies = client.pipeline([["ACL", "GETUSER", user] for user in ALL_USERS])
+    if any(isinstance(reply, ErrorReply) for reply in replies):
+        return
+    found = []
+    for user, reply in zip(ALL_USERS, replies, strict=True):
+        if not isinstance(reply, list):
+            continue  # the operator has deleted this user
+        fields = dict(zip(reply[::2], reply[1::2], strict=True))
+        if b"off" not in fields[b"flags"]:
+            found += _differences(folder, user, {each.decode() for each in fields[b"passwords"]})
+    yield from found or [fine("passwords", f"the cluster accepts only those in {folder}")]
+
+
+def _differences(folder: Path, user: str, accepted: set[str]) -> Iterator[Finding]:
+    """Report how the hashes that the cluster accepts for a user differ from the password in the folder."""
+    file = folder / f"{user}.secret"
+    if password_hash(read_secret(file)) not in accepted:
+        text = (
+            f"the cluster rejects the password in {file}, and accepts another one. If the file is outdated, "
+            f"correct it. Otherwise load tools.env, and add its password with `{_add_command(folder, user)}`"
+        )
+        if user == "default":  # which has the password of Redis during a migration
+            text += ", but not while you migrate from Redis"
+        yield warning("passwords", text)
+    elif len(accepted) > 1:
+        clients = "clients and the installed bundles" if user == ADMIN else "clients"
+        yield warning(
+            "passwords",
+            f"the cluster still accepts another password of {user} than that in {file}. Once all {clients} "
+            f"have the new one, load tools.env, and run `{_set_command(folder, user, 'resetpass')}`",
+        )
+    elif (old := folder / f"{user}.secret.old").exists():
+        yield advice("passwords", f"the change of {file} is complete: delete {old}")
+
+
+def judge_rejection(folder: Path, access: Access) -> Finding | None:
+    """Explain why the cluster has rejected `access`, or return None if that login is not the folder's."""
+    if (access.user, access.password) != (ADMIN, admin_password(folder)):
+        return None
+    old = folder / f"{ADMIN_SECRET}.old"
+    if old.exists():
+        remedy = f"If the cluster has the password in {ADMIN_SECRET} already, delete {old}"
+        return trouble("passwords", f"the cluster rejects the password in {old}. {remedy}")
+    return trouble(
+        "passwords",
+        f"the cluster rejects the password in {folder / ADMIN_SECRET}. If you have edited that file, run "
+        f"`ironkv init --dir {shlex.quote(str(folder))}`, which prints the commands that complete the change",
+    )
