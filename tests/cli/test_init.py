@@ -279,6 +279,44 @@ def test_edited_password_is_reported_until_the_cluster_has_it(
     assert bundle_of("node1")["admin.secret"].strip() == (FOLDER / "admin.secret").read_bytes().strip()
 
 
+def test_lost_folder_is_rebuilt_from_a_machine(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "of the $nodes")
+    run(*NODES, "--name=shop", "--maxmemory=6gb", "--proxy-port=6390", "--archive=s3://backups/shop")
+    lost = snapshot()
+    old = bundle_of("node2")
+    old_settings = settings_of("node2")
+    shutil.rmtree(FOLDER)
+    Path("copy/generated").mkdir(parents=True)
+    assert run("--from=copy") == exit_status.NO_INPUT
+    installed_as = {"node.toml": "node2.toml", "archive.env": "generated/node2.env"}
+    for name, content in old.items():
+        Path("copy", installed_as.get(name, name)).write_bytes(content)
+    Path("copy/app.secret").write_bytes(lost["app.secret"])
+    assert run("--from=copy") == exit_status.NO_INPUT
+    assert "write them into copy/backup.secret, copy/monitor.secret." in capsys.readouterr().err
+    assert not snapshot()
+
+    Path("copy/backup.secret").write_bytes(lost["backup.secret"])
+    Path("copy/monitor.secret").write_text("a-new-password-of-monitor")
+    assert run("--from=copy") == 0
+    assert {*re.findall(r"ACL SETUSER (\w+)", capsys.readouterr().out)} == {"monitor"}
+    new = bundle_of("node2")
+    before, after = (inventory.Inventory.parse(each["cluster.json"], "") for each in (old, new))
+    assert after._replace(revisions=after.revisions[:-1]) == before
+    assert (new["admin.secret"], new["archive.env"]) == (old["admin.secret"], old["archive.env"])
+    new_settings = settings_of("node2")
+    del old_settings["server"]["users"], new_settings["server"]["users"]
+    assert new_settings == old_settings
+    for certificate in (old["node.pem"], new["node.pem"]):
+        assert bundle.certificate_rejection(certificate, new["ca.pem"], "node2", Path()) is None
+
+    rebuilt = snapshot()
+    assert run("--from=copy") == exit_status.USAGE
+    assert snapshot() == rebuilt
+
+
 def test_foreign_folder_is_left_alone() -> None:
     FOLDER.mkdir()
     (FOLDER / "ca.key").write_text("mine")

@@ -81,7 +81,7 @@ def test_second_run_completes_the_first_and_keeps_what_is_not_its_own(network: M
 
     pids = network.run("node1", "cat /run/ironkv*.pid")
     unchanged = json.loads(network.run("node1", f"{INSTALL} --json 2>/dev/null"))
-    assert unchanged == {"written": [], "needs_restart": [], "stopped": []}
+    assert unchanged == {"written": [], "needs_restart": [], "stopped": [], "needs_second_run": False}
     changed = network.run("node1", f"{IRONKV} init --maxmemory 65mb --proxy-port 6390 >/dev/null\n{INSTALL}")
     assert "ironkv@node1 still runs with its old settings" in changed
     assert "ironkv-proxy still runs with its old settings" in changed
@@ -103,7 +103,7 @@ def test_second_run_completes_the_first_and_keeps_what_is_not_its_own(network: M
     assert_refused(network, f"{corrected_name} && {install_copy}", "still waits for 10.0.0.3")
 
     network.run("node1", f"{IRONKV} init node1 node2 10.0.0.3 --dir other")
-    assert_refused(network, f"{IRONKV} install other/node1.tar", "belongs to another cluster")
+    assert_refused(network, f"{IRONKV} install other/node1.tar", "If it is lost, rebuild it")
     assert_refused(network, f"{INSTALL.replace('node1', 'node2')} --behind-nat", "this machine is node1")
     printed = network.run("node1", INSTALL)
     assert "ironkv@node1 still runs" not in printed
@@ -118,8 +118,12 @@ def test_proxy_runs_without_access_to_a_node(network: Machines) -> None:
     assert network.run("node1", "find /etc/ironkv ! -perm -o=r") == ""
     assert json.loads(network.run("node1", f"{install_proxy} --json 2>/dev/null"))["written"] == []
     private = "install -m 600 /etc/ironkv/ca.pem /etc/private.pem"
-    proxy = f"runuser -u ironkv-proxy -- {IRONKV} proxy --port 6390 --tls --cacert /etc/private.pem node1:7000"
-    assert re.search("Permission denied.*/etc/private.pem", network.attempt("node1", f"{private}\n{proxy}")[1])
+    proxy = (
+        f"runuser -u ironkv-proxy -- {IRONKV} proxy --port 6390 --tls --cacert /etc/private.pem node1:7000"
+    )
+    assert re.search(
+        "Permission denied.*/etc/private.pem", network.attempt("node1", f"{private}\n{proxy}")[1]
+    )
 
     # The machine gets a node later.
     assert_refused(network, INSTALL.replace("node1", "node2"), "not an address of this machine")

@@ -36,8 +36,9 @@ MARKS: Final = {
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = (
-        "With --dir and the folder of `ironkv init`, the doctor also compares the folder's passwords with the "
-        "cluster's. The exit status is 0 without problems, 1 if there are only warnings, and 2 if there is an error."
+        "With --dir and the folder of `ironkv init`, the doctor also compares the folder's passwords with "
+        "the cluster's. The exit status is 0 without problems, 1 if there are only warnings, and 2 if there "
+        "is an error."
     )
     parser.add_argument(
         "--data-dir",

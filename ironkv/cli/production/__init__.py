@@ -14,5 +14,6 @@ docs/decisions/0073-init-and-install.md gives the reasons, and docs/reference/fi
     init        the first command
     credentials the archive's credentials, for `init`
     passwords   edited passwords, for `init` and the doctor
+    rebuild     a lost folder, for `init`
     install     the second command
 """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import secrets
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
@@ -18,10 +19,10 @@ CLOCK_SKEW: Final = timedelta(days=1)
 """Time by which certificates are backdated, because a machine's clock may be behind this computer's."""
 
 
-def create_authority(cluster_id: str) -> tuple[bytes, bytes]:
+def create_authority() -> tuple[bytes, bytes]:
     """Return the private key and the certificate of a new CA, both in PEM format."""
     key = ec.generate_private_key(ec.SECP256R1())
-    name = _name(f"IronKV CA {cluster_id}")
+    name = _name(f"IronKV CA {secrets.token_hex(8)}")  # ca.pem may list two, whose names should differ
     usage = x509.KeyUsage(
         digital_signature=False, content_commitment=False, key_encipherment=False, data_encipherment=False,
         key_agreement=False, key_cert_sign=True, crl_sign=True, encipher_only=False, decipher_only=False,

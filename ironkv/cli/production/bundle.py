@@ -8,14 +8,17 @@ from __future__ import annotations
 import hashlib
 import io
 import tarfile
+import tempfile
 import time
 from collections.abc import Mapping
+from pathlib import Path
 from typing import BinaryIO, Final
 
 from ironkv import exit_status
 from ironkv.cli.failure import Refused
 from ironkv.cli.production.inventory import ADMIN_SECRET, AUTHORITY, INVENTORY, PROXY_ONLY, Inventory
 from ironkv.cli.production.node_file import CERTIFICATE
+from ironkv.system import tls
 
 SETTINGS: Final = "node.toml"
 CREDENTIALS: Final = "archive.env"
@@ -61,6 +64,23 @@ def unpack(stream: BinaryIO) -> dict[str, bytes]:
             f"this is not a complete bundle of `ironkv init`: {error.args[0]}", exit_status.FATAL_ERROR
         ) from None
     return files
+
+
+def certificate_rejection(
+    certificate: bytes, trusted: bytes, host: str, scratch: Path
+) -> tls.Rejection | None:
+    """Return why a node with the CAs in `trusted` would reject a machine's certificate and key, or None.
+
+    OpenSSL loads a key only from a file, which is kept in the folder `scratch` for a moment. Raises OSError,
+    tls.TlsError.
+    """
+    with (
+        tempfile.NamedTemporaryFile(dir=scratch) as own,
+        tempfile.NamedTemporaryFile(dir=scratch) as authority,
+    ):
+        Path(own.name).write_bytes(certificate)
+        Path(authority.name).write_bytes(trusted)
+        return tls.peer_rejection(tls.Files(own.name, own.name, authority.name), host)
 
 
 def _read(tar: tarfile.TarFile, name: str) -> bytes:

@@ -16,7 +16,6 @@ import os
 import re
 import secrets
 import shlex
-import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -33,7 +32,9 @@ from ironkv.cli.production.inventory import (
     ADMIN,
     ADMIN_SECRET,
     AUTHORITY,
+    AUTHORITY_KEY,
     INVENTORY,
+    LOST_FOLDER,
     PROXY_ONLY,
     Inventory,
     address,
@@ -53,11 +54,9 @@ from ironkv.cli.production.node_file import (
 from ironkv.config.settings import Settings
 from ironkv.config.validation import value_at
 from ironkv.storage.directory import replacing
-from ironkv.system import tls
 from ironkv.system.units import size
 
 DEFAULT_FOLDER: Final = Path("ironkv-production")
-AUTHORITY_KEY: Final = "ca.key"
 PROXY_PORT: Final = 6379
 PROXY_BUNDLE: Final = bundle.file_name(PROXY_ONLY)
 HEADING: Final = (
@@ -89,7 +88,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "example:\n  ironkv init node1 node2 node3 --maxmemory 6gb --archive s3://backups/shop"
     )
     option = parser.add_argument
-    option("hosts", nargs="*", type=_host, metavar="HOST", help="host name of a machine that is to run a node")
+    option(
+        "hosts", nargs="*", type=_host, metavar="HOST", help="host name of a machine that is to run a node"
+    )
     option(
         "--dir",
         type=arguments.path,
@@ -123,22 +124,33 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="HOST",
         help="forget a machine that is no longer a member; may be repeated",
     )
+    option(
+        "--from",
+        dest="copy",
+        type=arguments.path,
+        metavar="DIR",
+        help="rebuild a lost folder from this copy of a node's /etc/ironkv",
+    )
     arguments.add_json(parser)
 
 
 def run(options: argparse.Namespace) -> int:
     folder: Path = options.dir
     # `ironkv init node4` in the wrong working directory must not create a second cluster.
-    if not ((folder / INVENTORY).exists() or len(options.hosts) >= 3 or (options.hosts and options.name)):
+    is_complete = len(options.hosts) >= 3 or (options.hosts and options.name) or options.copy
+    if not ((folder / INVENTORY).exists() or is_complete):
         raise WrongUsage(
             f"{folder.absolute()} has no cluster. To change a cluster, give its folder as --dir. To create a "
-            "cluster, name three machines, or fewer together with --name"
+            "cluster, name three machines, or fewer together with --name. If the folder is lost, see "
+            f"{LOST_FOLDER}"
         )
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX)  # two runs would give their bundles different secrets
         with arguments.commentary(options):
+            if options.copy:
+                _rebuild(folder, options.copy)
             hosts = _update(folder, options)
     finally:
         os.close(lock)
@@ -146,6 +158,25 @@ def run(options: argparse.Namespace) -> int:
         bundles = {host: str(folder / bundle.file_name(host)) for host in hosts}
         output.as_json({"bundles": bundles, "proxy_bundle": str(folder / PROXY_BUNDLE)})
     return 0
+
+
+def _rebuild(folder: Path, copy: Path) -> None:
+    """Fill an empty folder from a copy of a machine's files. Raises Refused, OSError."""
+    from ironkv.cli.production import rebuild  # late, as in `_update`
+
+    empty = _inventory_of(folder)
+    if empty.hosts:
+        raise WrongUsage(f"{folder} has a cluster already: leave out --from, or choose another --dir")
+    files = rebuild.files_from(copy)
+    folder.chmod(0o700)
+    _write(folder, {INVENTORY: empty.encode()})
+    _write(folder, files)
+    note = (
+        f"{folder} is rebuilt, with a new certificate authority. Install the bundles twice: first on all "
+        f"machines, including\nthose with {PROXY_BUNDLE}, which then trust the new authority. Only the "
+        f"second round gives the nodes new certificates.\nSee {LOST_FOLDER}.\n"
+    )
+    print(with_full_paths(note))
 
 
 def _update(folder: Path, options: argparse.Namespace) -> list[str]:
@@ -174,7 +205,7 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
     else:
         stored = {name: secrets.token_hex(32) for name in SECRETS}
         admin = stored[ADMIN]
-        key, trusted = create_authority(before.id)
+        key, trusted = create_authority()
         files |= {f"{name}.secret": f"{password}\n".encode() for name, password in stored.items()}
         files[AUTHORITY_KEY] = key
     files[AUTHORITY] = trusted
@@ -202,7 +233,7 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
     for host, tree in trees.items():
         certificate = authority.issue(host)
         if before.hosts:  # the operator may have replaced the CA
-            _check_certificate(folder, certificate, host)
+            _check_certificate(folder, certificate, _only_certificates(trusted), host)
         files[bundle.file_name(host)] = bundle.pack(
             {
                 INVENTORY: inventory._replace(host=host).encode(),
@@ -326,13 +357,9 @@ def _credentials(folder: Path, options: argparse.Namespace) -> dict[str, str]:
     return credentials.portable(stored)
 
 
-def _check_certificate(folder: Path, certificate: bytes, host: str) -> None:
+def _check_certificate(folder: Path, certificate: bytes, trusted: bytes, host: str) -> None:
     """Check that the other nodes would accept a machine's certificate. Raises Refused, OSError."""
-    # OpenSSL loads a key only from a file.
-    with tempfile.NamedTemporaryFile(dir=folder) as file:
-        file.write(certificate)
-        file.flush()
-        rejection = tls.peer_rejection(tls.Files(file.name, file.name, str(folder / AUTHORITY)), host)
+    rejection = bundle.certificate_rejection(certificate, trusted, host, folder)
     if rejection is not None:
         raise Refused(
             f"the nodes would reject the certificate that {folder / AUTHORITY_KEY} issues for {host}: "
@@ -414,7 +441,9 @@ def _print_next_steps(folder: Path, before: Inventory, inventory: Inventory, set
         ports = f"{settings.server.port} {settings.cluster.port}"
         print(f"  ironkv members add {node_id(host)} {host} {ports} --dir {quoted}")
     print(f"  ironkv doctor --dir {quoted}")
-    print("\nOn every other machine that runs your application, install the proxy. Its bundle has no secret:\n")
+    print(
+        "\nOn every other machine that runs your application, install the proxy. Its bundle has no secret:\n"
+    )
     print(f"  ssh root@HOST /opt/ironkv/bin/ironkv install - < {quoted}/{PROXY_BUNDLE}")
     url = "redis://app:PASSWORD@127.0.0.1"
     print(f"\nThe application connects to its machine's proxy. PASSWORD is in {folder / 'app.secret'}.\n")

@@ -38,6 +38,7 @@ from ironkv.cli.production.inventory import (
     DATA,
     INSTALLED,
     INVENTORY,
+    LOST_FOLDER,
     PROXY_ONLY,
     Inventory,
     node_id,
@@ -47,7 +48,7 @@ from ironkv.config.settings import Settings
 from ironkv.storage.directory import replacing
 from ironkv.storage.disk_space import NETWORK, filesystem
 from ironkv.storage.high_water import HighWaterMark
-from ironkv.system import cgroups, x509
+from ironkv.system import cgroups, tls, x509
 from ironkv.system.process_info import listening_pids, port_holder
 from ironkv.system.units import size
 
@@ -128,8 +129,12 @@ def run(options: argparse.Namespace) -> int:
             "Python, readable for all users: docs/guides/production.md#install-ironkv"
         )
     wanted = _proxy_files(content, inventory)
+    keeps_certificate = False
     if node:
         _check_node(content, node, pids[node])
+        keeps_certificate = _is_too_early_for_certificate(content, inventory.host)
+        if keeps_certificate:
+            content[CERTIFICATE] = (INSTALLED / CERTIFICATE).read_bytes()
         wanted += _node_files(content, inventory, node)
     ports = [inventory.proxy_port, inventory.proxy_port + 1]
     _check_ports(ports, "the proxy", pids[PROXY], "choose another `ironkv init --proxy-port`")
@@ -153,6 +158,12 @@ def run(options: argparse.Namespace) -> int:
         if not options.dry_run:
             running = ", and the node and the proxy are running" if node else ", and the proxy is running"
             print(f"{machine}: the bundle is installed{'' if stopped else running}")
+        if keeps_certificate:
+            print(
+                f"{machine}: the node keeps its old certificate, because the authority of the new one is "
+                "new, too. Once all nodes, proxies and other clients trust that authority, install this "
+                "bundle again"
+            )
         for service in stopped:
             advice = f"To start it, run `systemctl enable --now {service}`"  # it may be disabled, too
             print(f"{machine}: {service} is not running. {advice}")
@@ -163,7 +174,8 @@ def run(options: argparse.Namespace) -> int:
             print(with_full_paths(f"{machine}: {service} still runs with its old settings. {advice}"))
     if options.json:
         written = [str(file.path) for file in files]
-        output.as_json({"written": written, "needs_restart": outdated, "stopped": stopped})
+        result = {"written": written, "needs_restart": outdated, "stopped": stopped}
+        output.as_json({**result, "needs_second_run": keeps_certificate})
     return 0
 
 
@@ -176,7 +188,7 @@ def _check_machine(inventory: Inventory, installed: Inventory | None, *, is_behi
         if installed.id != inventory.id:
             raise Refused(
                 "this machine belongs to another cluster, whose bundle came from another folder of `ironkv "
-                "init`. Use that folder, or see docs/reference/files.md#uninstall"
+                f"init`. Use that folder. If it is lost, rebuild it, which keeps the data: see {LOST_FOLDER}"
             )
         if installed.host == inventory.host:
             return
@@ -204,7 +216,7 @@ def _check_up_to_date(inventory: Inventory, installed: Inventory) -> None:
         raise Refused(
             "this bundle is outdated: this machine has got later changes of the settings, the secrets "
             "or the machines. Run `ironkv init` in the newest copy of the folder. If that copy is lost, "
-            "repeat those changes in this one, and add --force"
+            f"repeat those changes in this one and add --force, or rebuild the folder: see {LOST_FOLDER}"
         )
 
 
@@ -230,7 +242,7 @@ def _is_this_machine(addresses: list[Any]) -> bool:
 
 
 def _check_node(content: dict[str, bytes], node: str, pid: str) -> None:
-    """Check that the bundle's node can run here. `node` is its service, and `pid` is empty if it is stopped."""
+    """Check that the bundle's node can run here. `pid` is empty if its service `node` is stopped."""
     settings = checked(tomllib.loads(content[bundle.SETTINGS].decode()), "the bundle")
     _check_certificate(content[CERTIFICATE])
     if settings.archive.url and not _can_import("obstore, pyrage"):
@@ -336,6 +348,23 @@ def _check_ports(ports: list[int], user: str, pid: str, remedy: str) -> None:
 
 
 # -- changes
+
+
+def _is_too_early_for_certificate(content: dict[str, bytes], host: str) -> bool:
+    """Return whether the bundle's certificate is from a CA that is new here, while the old one still works.
+
+    The other machines may not have the new CA yet either, and would reject the new certificate.
+    """
+
+    def is_accepted(certificate: bytes, trusted: bytes) -> bool:
+        return bundle.certificate_rejection(certificate, trusted, host, Path("/run")) is None
+
+    try:
+        old = {name: (INSTALLED / name).read_bytes() for name in (CERTIFICATE, AUTHORITY)}
+        is_new = not is_accepted(content[CERTIFICATE], old[AUTHORITY])
+        return is_new and is_accepted(old[CERTIFICATE], content[AUTHORITY])
+    except (FileNotFoundError, tls.TlsError):  # the bundle will repair these files
+        return False
 
 
 def _proxy_files(content: dict[str, bytes], inventory: Inventory) -> list[_WantedFile]:

@@ -25,11 +25,13 @@ from ironkv.cli.failure import Refused
 
 INVENTORY: Final = "cluster.json"
 AUTHORITY: Final = "ca.pem"
+AUTHORITY_KEY: Final = "ca.key"
 ADMIN: Final = "admin"
 ADMIN_SECRET: Final = "admin.secret"
 INSTALLED: Final = Path("/etc/ironkv")
 DATA: Final = Path("/var/lib/ironkv")
 """Folder with the data directories, as in deploy/systemd/ironkv@.service."""
+LOST_FOLDER: Final = "docs/guides/repair.md#the-folder-of-ironkv-init-is-lost"
 PROXY_ONLY: Final = "proxy"
 """Stands in for the host in the bundle of the application's machines, which run a proxy but no node."""
 

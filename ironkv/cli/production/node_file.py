@@ -27,10 +27,12 @@ USERS: Final = {
 SECRETS: Final = ("cluster", "http", "default", *USERS)
 """Names of the secrets: that of the cluster, the HTTP token, and the passwords of the users."""
 
-FIRST_SETTINGS: Final = """\
+SETTINGS_HEADING: Final = """\
 # Your settings for all nodes. docs/reference/settings.md lists the others that you can add.
 # After a change, run `ironkv init` again, and install the new bundles.
 
+"""
+FIRST_SETTINGS: Final = f"""{SETTINGS_HEADING}\
 [cluster]
 name = "ironkv"
 port = 7001  # replication
@@ -65,11 +67,35 @@ def node_settings(own: Tree, host: str, hosts: Sequence[str], secrets: Mapping[s
     for key in _NEEDED:
         if value_at(own, tuple(key.split("."))) is None or not given.value(key):
             raise WrongUsage(f"{OWN_SETTINGS} must set {key}, and not to 0")
+    fixed = _fixed_settings(given, host, hosts, secrets)
+    for key in (*fixed, "cluster.join", "cluster.secret_file"):
+        if value_at(own, tuple(key.split("."))) is not None:
+            raise WrongUsage(f"{OWN_SETTINGS} must not set {key}, which `ironkv init` decides")
+    tree = nest({"http.bind": "::" if ":" in host else "0.0.0.0"})
+    merge(tree, own)
+    merge(tree, nest(fixed))
+    return tree
+
+
+def own_settings(tree: Tree, host: str, hosts: Sequence[str], secrets: Mapping[str, str]) -> Tree:
+    """Return the operator's settings, given the result of `node_settings`. Raises WrongUsage."""
+    fixed = _fixed_settings(checked(tree, host), host, hosts, secrets)
+    sections = {
+        name: {key: value for key, value in section.items() if f"{name}.{key}" not in fixed}
+        for name, section in tree.items()
+    }
+    return {name: section for name, section in sections.items() if section}
+
+
+def _fixed_settings(
+    given: Settings, host: str, hosts: Sequence[str], secrets: Mapping[str, str]
+) -> dict[str, object]:
+    """Return the settings that `ironkv init` decides, by their dotted names. `given` has the ports."""
     port = given.server.port
     ports = {"port": port, "cluster_port": given.cluster.port, "http_port": given.http.port}
     # With only the hashes, a stolen settings file does not reveal the passwords.
     users = [f"{name} on #{password_hash(secrets[name])} {rules}\n" for name, rules in USERS.items()]
-    fixed: dict[str, object] = {
+    return {
         "node.id": node_id(host),
         "node.data_dir": str(DATA / node_id(host)),
         "server.requirepass": secrets["default"],
@@ -86,13 +112,6 @@ def node_settings(own: Tree, host: str, hosts: Sequence[str], secrets: Mapping[s
         "http.tls": True,
         "http.token": secrets["http"],
     }
-    for key in (*fixed, "cluster.join", "cluster.secret_file"):
-        if value_at(own, tuple(key.split("."))) is not None:
-            raise WrongUsage(f"{OWN_SETTINGS} must not set {key}, which `ironkv init` decides")
-    tree = nest({"http.bind": "::" if ":" in host else "0.0.0.0"})
-    merge(tree, own)
-    merge(tree, nest(fixed))
-    return tree
 
 
 def password_hash(password: str) -> str:

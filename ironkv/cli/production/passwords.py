@@ -34,7 +34,9 @@ ALL_USERS: Final = (*USERS, "default")
 GUIDE: Final = "docs/guides/security.md#change-a-password-in-the-production-setup"
 
 
-def edits_since_last_run(folder: Path, hosts: Sequence[str], passwords: Mapping[str, str]) -> dict[str, bytes]:
+def edits_since_last_run(
+    folder: Path, hosts: Sequence[str], passwords: Mapping[str, str]
+) -> dict[str, bytes]:
     """Return the files `USER.secret.old` that the folder needs now. Raises OSError."""
     for host in hosts:
         with contextlib.suppress(FileNotFoundError, Refused):  # `init` is about to repair such a bundle
@@ -74,8 +76,8 @@ def print_unfinished_changes(folder: Path) -> None:
             print(f"\nThen restart all clients of {user} with the new password, and remove the old one:\n")
         print(f"  {_set_command(folder, user, 'resetpass')}")
     note = (
-        "\nIf the cluster has the new password already, or is not installed yet, only delete the file that ends "
-        f"in .old,\nand run `ironkv init` again. If the old password was stolen, see {GUIDE}."
+        "\nIf the cluster has the new password already, or is not installed yet, only delete the file "
+        f"that ends in .old,\nand run `ironkv init` again. If the old password was stolen, see {GUIDE}."
     )
     print(with_full_paths(note), flush=True)
     output.warn(f"the old password of {' and '.join(edited)} stays valid until you run the commands above")
@@ -93,7 +95,7 @@ def _set_command(folder: Path, user: str, *rules: str) -> str:
 
 
 def judge(folder: Path, access: Access) -> Iterator[Finding]:
-    """Compare the folder's passwords with the cluster's, if `access` may read those. Raises Refused, OSError."""
+    """Compare the folder's passwords with the cluster's, if `access` may. Raises Refused, OSError."""
     with access.connect() as client:
         replies = client.pipeline([["ACL", "GETUSER", user] for user in ALL_USERS])
     if any(isinstance(reply, ErrorReply) for reply in replies):
