@@ -42,7 +42,7 @@ x-environment: &environment
   TMPDIR: /data # the uploader keeps a snapshot there for a moment, and /tmp is a tmpfs
   IRONKV_SERVER_REQUIREPASS: ${IRONKV_SERVER_REQUIREPASS:?choose a password for clients}
   IRONKV_CLUSTER_SECRET: ${IRONKV_CLUSTER_SECRET:?choose a secret for the nodes, 16 characters or more}
-  IRONKV_HTTP_TOKEN: ${IRONKV_HTTP_TOKEN:?choose a token for metrics and console}
+  IRONKV_HTTP_TOKEN: ${IRONKV_HTTP_TOKEN:?choose a token for the console}
   IRONKV_CLUSTER_HOLD_FEATURE_LEVEL: # passed on only if .env has it, because version 0.9.0 does not start with it
   IRONKV_LOG_FORMAT: json
   IRONKV_NODE_START_COMMAND: "docker compose -f deploy/docker/compose.yaml up -d {id}"
@@ -111,8 +111,6 @@ services:
     image: prom/prometheus:v3.5.0
     profiles: [monitoring]
     restart: unless-stopped
-    secrets:
-      - {source: http-token, mode: 0444}
     volumes:
       - "./monitoring/prometheus.yml:/etc/prometheus/prometheus.yml:ro"
       - "../prometheus/ironkv-alerts.yml:/etc/prometheus/ironkv-alerts.yml:ro"
@@ -130,10 +128,6 @@ services:
       - "../grafana/ironkv.json:/var/lib/grafana/dashboards/ironkv.json:ro"
       - "grafana:/var/lib/grafana"
     ports: ["127.0.0.1:3000:3000"]
-
-secrets:
-  http-token:
-    environment: IRONKV_HTTP_TOKEN
 
 volumes:
   node1:

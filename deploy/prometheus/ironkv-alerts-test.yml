@@ -127,7 +127,7 @@ tests:
           - exp_labels: {severity: warning, job: ironkv, instance: a}
             exp_annotations:
               summary: Prometheus cannot scrape a
-              description: The node is down or hangs, or Prometheus has the wrong address, token or TLS settings for its HTTP port.
+              description: The node is down or hangs, or Prometheus has the wrong address or TLS settings for its HTTP port.
       - eval_time: 3m
         alertname: IronKVClusterUnreachable
         exp_alerts:

@@ -65,7 +65,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}"
-          description: "The node is down or hangs, or Prometheus has the wrong address, token or TLS settings for its HTTP port."
+          description: "The node is down or hangs, or Prometheus has the wrong address or TLS settings for its HTTP port."
       - alert: IronKVClusterUnreachable
         expr: absent(ironkv_health)
         for: 30s

@@ -9,8 +9,5 @@ rule_files:
 
 scrape_configs:
   - job_name: ironkv
-    # The first start of the cluster creates this file. For other clusters, see prometheus.yml.
-    authorization:
-      credentials_file: ../../data/console.token
     static_configs:
       - targets: ["127.0.0.1:8379", "127.0.0.1:8381", "127.0.0.1:8383"]

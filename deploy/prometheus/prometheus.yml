@@ -1,4 +1,4 @@
-# Prometheus for a cluster with TLS and a token, as `ironkv init` sets it up (docs/guides/production.md).
+# Prometheus for a cluster with TLS, as `ironkv init` sets it up (docs/guides/production.md).
 # File names are relative to this file. For the cluster of start_cluster.sh, use local-cluster.yml.
 global:
   scrape_interval: 10s
@@ -13,9 +13,6 @@ scrape_configs:
     scheme: https
     tls_config:
       ca_file: ironkv-ca.pem
-    # This file contains the http.token of the nodes. Without a token, remove authorization.
-    authorization:
-      credentials_file: ironkv-token
     static_configs:
       # The HTTP ports of all nodes. Each certificate must be valid for the host name that is used here.
       - targets: ["node1:8379", "node2:8379", "node3:8379"]

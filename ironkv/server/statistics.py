@@ -47,7 +47,7 @@ class Statistics:
         if type(error) is WrongArity:
             error.usage.rejected += 1
         # A client can choose the first word: a script returns any error, and `NAME: no such index` begins
-        # with an argument. Each code becomes a line of INFO and a label of a metric, and stays in memory.
+        # with an argument. Each code becomes a line of INFO, and stays in memory.
         code = str(error).partition(" ")[0]
         is_new = code not in self.errors and code not in REFUSAL_CODES
         if is_new and (len(self.errors) >= ERROR_CODES_MAX or not _is_error_code(code)):

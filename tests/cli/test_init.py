@@ -64,7 +64,7 @@ def snapshot() -> dict[str, bytes]:
 def test_secrets_stay_where_they_are_needed(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(*NODES) == 0
     public = {path.name for path in (FOLDER, *FOLDER.rglob("*")) if path.stat().st_mode & 0o077}
-    assert public == {"ca.pem", "proxy.tar"}
+    assert public == {"ca.pem", "proxy.tar", "prometheus.yml", "ironkv-alerts.yml", "ironkv-ca.pem"}
     files = snapshot()
     printed = capsys.readouterr().out
     assert "There is no --archive" in printed
@@ -76,7 +76,8 @@ def test_secrets_stay_where_they_are_needed(capsys: pytest.CaptureFixture[str]) 
     assert files["node1.tar"].count(b"BEGIN PRIVATE KEY") == 1
     assert bundle_of("proxy").keys() == {"cluster.json", "ca.pem"}
     secrets = [content.strip() for name, content in files.items() if name.endswith(".secret")]
-    assert not [secret for secret in (*secrets, b"PRIVATE KEY") if secret in files["proxy.tar"]]
+    copied = b"".join(files[name] for name in files if name == "proxy.tar" or name.startswith("prometheus/"))
+    assert not [secret for secret in (*secrets, b"PRIVATE KEY") if secret in copied]
 
 
 def test_further_machine_is_told_from_one_for_the_application(capsys: pytest.CaptureFixture[str]) -> None:

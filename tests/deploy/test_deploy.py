@@ -122,11 +122,7 @@ def test_monitoring_services_use_existing_files() -> None:
             assert (DOCKER / source).is_file() if source.startswith(".") else source in whole["volumes"]
     provided = yaml.safe_load((DOCKER / "monitoring" / "dashboards.yaml").read_text())["providers"][0]
     assert any(f":{provided['options']['path']}/" in volume for volume in watching["grafana"]["volumes"])
-    secret = watching["prometheus"]["secrets"][0]["source"]
-    assert whole["secrets"][secret] == {"environment": "IRONKV_HTTP_TOKEN"}
-    assert (
-        f"credentials_file: /run/secrets/{secret}" in (DOCKER / "monitoring" / "prometheus.yml").read_text()
-    )
+    assert "token" not in str(watching).lower()
 
 
 @pytest.mark.system

@@ -242,12 +242,12 @@ def test_restore_from_an_archive_needs_no_volume() -> None:
     assert "persistentVolumeClaim" not in str(pod["volumes"])
 
 
-def test_service_monitor_uses_the_token() -> None:
+def test_service_monitor_scrapes_the_nodes_without_the_token() -> None:
     found = objects(EVERYTHING)
     monitor = one(found, "ServiceMonitor")
     assert monitor["metadata"]["labels"]["release"] == "prometheus"
     (endpoint,) = monitor["spec"]["endpoints"]
-    assert endpoint["authorization"]["credentials"] == {"name": "ironkv", "key": "http-token"}
+    assert "authorization" not in endpoint
     wanted = monitor["spec"]["selector"]["matchLabels"]
     scraped = [
         each for each in of_kind(found, "Service") if wanted.items() <= each["metadata"]["labels"].items()

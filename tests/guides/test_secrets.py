@@ -119,7 +119,7 @@ def test_no_secret_is_stored_or_shown(tmp_path: Path, monkeypatch: pytest.Monkey
             for header in (f"Authorization Bearer {token}", f"Authorization : Bearer {token}"):
                 send(each, f"GET /metrics HTTP/1.1\r\nHost: x\r\n{header}\r\n\r\n")
             send(each, f"AUTH {given['app']}\r\n")
-        assert get(leader, "/metrics", given["new"]).status == 401
+        assert get(leader, "/status", given["new"]).status == 401
         post(leader, "/api/run", token, line=f"CONFIG SET requirepas {given['new']}")
 
         assert ironkv("backup", tmp_path / "backup", "-p", leader.port).status == 0

@@ -1,4 +1,4 @@
-# Prometheus for the three nodes of compose.yaml. Their token is IRONKV_HTTP_TOKEN.
+# Prometheus for the three nodes of compose.yaml.
 global:
   scrape_interval: 10s
   evaluation_interval: 10s
@@ -8,7 +8,5 @@ rule_files:
 
 scrape_configs:
   - job_name: ironkv
-    authorization:
-      credentials_file: /run/secrets/http-token
     static_configs:
       - targets: ["node1:8379", "node2:8381", "node3:8383"]

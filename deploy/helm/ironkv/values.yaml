@@ -41,7 +41,7 @@ settings: {}
 
 auth:
   # An existing Secret with the keys `password` (clients), `cluster-secret` (nodes, at least 16 characters) and
-  # `http-token` (metrics and console). Default: the chart creates one with random values, and keeps it at upgrades.
+  # `http-token` (console). Default: the chart creates one with random values, and keeps it at upgrades.
   # `helm template` and Argo CD cannot do that, so they need your own Secret.
   existingSecret: ""
   # Values for the Secret that the chart creates. Default: random values. To rotate one, upgrade with the new value. The

@@ -235,8 +235,8 @@ class ClusterDirectory:
 
         - The user has configured a token.
         - No token was generated earlier, and the cluster has already run, or has members outside this
-          directory. /metrics requires the token too, so adding one to an existing cluster would break its
-          monitoring.
+          directory. /health and /status require the token too, so adding one to an existing cluster would
+          break its monitoring.
         """
         if os.environ.get(TOKEN) or any(node.settings.has_token for node in cluster.nodes):
             return ""

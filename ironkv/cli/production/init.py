@@ -250,6 +250,7 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
     # An outdated bundle may list too few machines, and must not survive an interruption.
     for host in (*before.hosts, PROXY_ONLY):
         (folder / bundle.file_name(host)).unlink(missing_ok=True)
+    (folder / "prometheus" / "ironkv-token").unlink(missing_ok=True)  # written by version 0.10.0
     _write(folder, files)
 
     print(f"{folder} has the bundles of the cluster {settings.cluster.name}, and all its secrets.")
@@ -382,7 +383,6 @@ def _prometheus_files(hosts: list[str], settings: Settings, trusted: bytes) -> d
         "prometheus/prometheus.yml": re.sub(r"targets: \[.*\]", f"targets: [{targets}]", job).encode(),
         "prometheus/ironkv-alerts.yml": shared_file("deploy/prometheus/ironkv-alerts.yml").read_bytes(),
         "prometheus/ironkv-ca.pem": _only_certificates(trusted),
-        "prometheus/ironkv-token": settings.http.token.encode(),
     }
 
 
@@ -406,7 +406,8 @@ def _mode_of(name: str, content: bytes) -> int:
     scp keeps the permissions, so a service could not read its copy of a private ca.pem. An operator's own
     ca.pem may also contain the CA's key.
     """
-    if name in (AUTHORITY, PROXY_BUNDLE) and b"PRIVATE KEY" not in content:
+    is_public = name in (AUTHORITY, PROXY_BUNDLE) or name.startswith("prometheus/")
+    if is_public and b"PRIVATE KEY" not in content:
         return 0o644
     return 0o700 if name.startswith("bin/") else 0o600
 

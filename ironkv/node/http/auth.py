@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 PROBES: Final = frozenset({"/livez", "/readyz", "/leader"})
 """Probes, open to supervisors and load balancers. They reveal almost nothing."""
+METRICS: Final = "/metrics"
+"""Open too, as in etcd, because Prometheus would otherwise hold a token that runs every command."""
 TABS: Final = ("/", "/keys", "/indexes", "/commands", "/cluster", "/shell")
 """Addresses of the console's tabs. All of them serve the same static page."""
 PAGE: Final = ("/console/",)
@@ -30,8 +32,8 @@ NEEDS_TOKEN: Final = (
 def auth_middleware(settings: HttpSection, source: NodeApi) -> Middleware:
     """Return a middleware that decides who may use the HTTP port.
 
-    The probes and the console's static files are always open. If `http.token` is set, every other request
-    needs that token. Without a token, metrics and status are open to anybody. The console's data is then
+    The probes, the metrics and the console's static files are always open. If `http.token` is set, every
+    other request needs that token. Without a token, the status is open to anybody. The console's data is then
     served only if the port listens on a loopback address, and only while Redis clients may do everything
     without a password. So HTTP never shows keys that the Redis port would refuse.
     """
@@ -41,7 +43,7 @@ def auth_middleware(settings: HttpSection, source: NodeApi) -> Middleware:
     @web.middleware
     async def check(request: web.Request, handler: Handler) -> web.StreamResponse:
         path = request.path
-        if path in PROBES or path in TABS or path.startswith(PAGE):
+        if path in PROBES or path == METRICS or path in TABS or path.startswith(PAGE):
             return await handler(request)
         if headers:
             given = request.headers.get("Authorization", "").encode("utf-8", "surrogateescape")

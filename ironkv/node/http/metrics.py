@@ -5,6 +5,7 @@ Names follow https://prometheus.io/docs/practices/naming/: base units, and `_tot
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
@@ -21,6 +22,14 @@ DOUBLINGS: Final = range(1, 27)
 """Exponents n of the latency buckets: 2ⁿ - 1 microseconds, from 1 µs to 67 s."""
 COUNT_DOUBLINGS: Final = range(1, 14)
 """Exponents n of the buckets for numbers of commands: 2ⁿ - 1."""
+OPENMETRICS: Final = "application/openmetrics-text"
+ERROR_CODES: Final = frozenset({
+    "ASK", "BUSY", "BUSYGROUP", "BUSYKEY", "CLUSTERDOWN", "CROSSSLOT", "DENIED", "ERR", "EXECABORT",
+    "INVALIDOBJ", "LIMITED", "LOADING", "MASTERDOWN", "MISCONF", "MOVED", "NOAUTH", "NOGROUP", "NOPERM",
+    "NOPROTO", "NOQUORUM", "NOSCRIPT", "NOSESSION", "NOTBUSY", "NOTLEADER", "OOM", "PARTIAL", "READONLY",
+    "REDIRECT", "TIMEOUT", "TRYAGAIN", "UNBLOCKED", "UNKNOWN", "WRONGPASS", "WRONGTYPE",
+})  # fmt: skip
+"""Codes that may be a label, which anybody can read. A script's error may begin with a key or a value."""
 _OF_MODULES: Final = provided(lambda module: module.metrics)
 
 
@@ -35,6 +44,21 @@ class Collected(Collector):
         of_the_core = _node, _raft, _commands, _clients, _keyspace, _journal, _snapshots
         for part in (*of_the_core, *_OF_MODULES, _times):
             yield from part(self._stats)
+
+
+class MetricsPage:
+    """Metrics of one moment, which are rendered at most once in each of the two formats."""
+
+    def __init__(self, stats: Stats) -> None:
+        self._stats = stats
+        self._rendered: dict[str, tuple[bytes, str]] = {}
+
+    def in_format(self, accept: str) -> tuple[bytes, str]:
+        """Return the result of `render` for a request with this header `Accept`."""
+        chosen = f"{OPENMETRICS}; version=1.0.0" if OPENMETRICS in accept else ""
+        if chosen not in self._rendered:
+            self._rendered[chosen] = render(self._stats, chosen)
+        return self._rendered[chosen]
 
 
 def render(stats: Stats, accept: str = "") -> tuple[bytes, str]:
@@ -227,12 +251,15 @@ def _commands(stats: Stats) -> Iterator[Metric]:
         "commands_processed_total", "Commands received from clients.", stats["commands"]["processed"]
     )
     yield from _by_command(stats["calls"])
+    errors: Counter[str] = Counter()
+    for code, count in stats["errors"].items():
+        errors[code if code in ERROR_CODES else "other"] += count
     yield labelled(
         CounterMetricFamily,
         "error_replies_total",
-        "Error replies, by error code.",
+        "Error replies, by error code. Unusual codes, such as those of scripts, count as `other`.",
         "code",
-        stats["errors"],
+        errors,
     )
     network = stats["network"]
     yield counter("network_received_bytes_total", "Bytes received from clients.", network["in"])

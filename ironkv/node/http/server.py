@@ -36,6 +36,10 @@ ANSWER_S: Final = 5.0
 BODY_MAX: Final = 64 << 10
 STATS_PAUSE_S: Final = 0.05
 """Minimum seconds between two collections of the stats, so that HTTP requests cannot keep the node busy."""
+SCRAPE_CPU_SHARE: Final = 0.05
+"""Share of a core above which the HTTP thread lets scrapes wait. It takes that time from the node's loop."""
+SCRAPE_PAUSE_MAX_S: Final = 3.0
+"""Maximum seconds of that wait. Prometheus gives up after 10 s."""
 
 
 class HttpServer:
@@ -68,6 +72,11 @@ class HttpServer:
         """The collection of the stats that has not begun yet."""
         self._collecting = asyncio.Lock()
         self._collected_at = 0.0
+        self._next_scrape: asyncio.Task[metrics.MetricsPage] | None = None
+        """The collection of the metrics that has not begun yet."""
+        self._scraped_at = 0.0
+        self._cpu_charged_s = 0.0
+        """CPU time of the HTTP thread for which scrapes have already waited."""
 
     def start(self, listening: socket.socket, report: Report) -> None:
         """Start serving on a socket that is already listening. The server closes the socket when it stops.
@@ -157,12 +166,28 @@ class HttpServer:
             finally:
                 self._collected_at = clock.boot_s()
 
+    async def _scrape(self) -> metrics.MetricsPage:
+        """Collect the metrics for all requests that arrive until the collection begins.
+
+        Anybody may ask for the metrics, and a page takes milliseconds in which the node's loop cannot run
+        Python. So the more CPU time this thread has used since the last scrape, the later the next begins.
+        """
+        used_s = clock.cpu_s() - self._cpu_charged_s
+        self._cpu_charged_s += used_s
+        pause_s = min(used_s / SCRAPE_CPU_SHARE, SCRAPE_PAUSE_MAX_S)
+        await asyncio.sleep(self._scraped_at + pause_s - clock.boot_s())
+        self._scraped_at = clock.boot_s()
+        self._next_scrape = None
+        verdict = await self._findings.current()
+        return metrics.MetricsPage({**await self._current(), **verdict.for_metrics()})
+
     # -- answers
 
     async def _metrics(self, request: web.Request) -> web.Response:
-        verdict = await self._findings.current()
-        stats = {**await self._current(), **verdict.for_metrics()}
-        body, content_type = metrics.render(stats, request.headers.get("Accept", ""))
+        if self._next_scrape is None:
+            self._next_scrape = self._loop.create_task(self._scrape())
+        page = await asyncio.shield(self._next_scrape)
+        body, content_type = page.in_format(request.headers.get("Accept", ""))
         return web.Response(body=body, headers={"Content-Type": content_type})
 
     async def _livez(self, request: web.Request) -> web.Response:

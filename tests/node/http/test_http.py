@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import os
 import socket
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -136,6 +137,29 @@ def test_metrics_survive_any_name_of_a_missing_index(node: Node, client: Client)
     assert "payroll" not in answer.text
 
 
+def test_no_label_holds_a_key_or_a_value(node: Node, client: Client) -> None:
+    client.call("SET", "PAYROLL", "DE89370400440532013000")
+    scripts = ["return redis.error_reply(KEYS[1])", "return {err = redis.call('GET', KEYS[1])}"]
+    client.pipeline([*(["EVAL", script, 1, "PAYROLL"] for script in scripts), ["LLEN", "PAYROLL"]])
+    found = stats(node)
+    assert not [name for name in found if "PAYROLL" in str(name) or "DE89" in str(name)]
+    assert found["ironkv_error_replies_total", "other"] >= 1
+    assert found["ironkv_error_replies_total", "WRONGTYPE"] >= 1
+
+
+def test_flood_of_scrapes_shares_few_pages(node: Node) -> None:
+    """Each page costs the node's loop milliseconds, and shows the CPU time at which it was made."""
+
+    def page(number: int) -> str:
+        answer = get(node, "/metrics", Accept=f"application/openmetrics-text; version=1.0.{number}")
+        assert answer.status == 200
+        return answer.text
+
+    with ThreadPoolExecutor(40) as strangers:
+        pages = {*strangers.map(page, range(120))}
+    assert len(pages) <= 12
+
+
 def test_metrics_are_available_as_openmetrics(watched: Cluster) -> None:
     answer = get(watched.nodes[0], "/metrics", Accept="application/openmetrics-text; version=1.0.0")
     assert answer.headers["Content-Type"].startswith("application/openmetrics-text")
@@ -217,8 +241,9 @@ def test_without_a_majority_a_node_is_live_but_not_ready(tmp_path: Path) -> None
         assert health.status == 503
         assert "node2 is down" in health.json["reason"]
         assert "ironkv recover" not in health.text, "advice names directories and commands"
-        # All paths need the token, except the probes /livez, /readyz and /leader.
-        for path in ("/metrics", "/status", "/health"):
+        # All paths need the token, except the metrics and the probes /livez, /readyz and /leader.
+        assert stats(node)["ironkv_health",] == 2
+        for path in ("/status", "/health"):
             assert get(node, path).status == 401
             assert get(node, path, "another").status == 401
             assert get(node, path, TOKEN).status in (200, 503)

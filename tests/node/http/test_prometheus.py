@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.config import local_cluster
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.node.http.conftest import TOKEN, get
 from tests.programs import PROMETHEUS, PROMTOOL
@@ -65,7 +64,7 @@ def test_prometheus_accepts_configuration_and_rules() -> None:
 
 @pytest.mark.system
 @pytest.mark.parametrize("file", ["prometheus/local-cluster.yml", "docker/monitoring/prometheus.yml"])
-def test_a_real_prometheus_scrapes_nodes_that_need_the_token(file: str, tmp_path: Path) -> None:
+def test_a_real_prometheus_scrapes_nodes_without_their_token(file: str, tmp_path: Path) -> None:
     settings = {"http": {"enabled": True, "token": TOKEN}}
     with Cluster(1, parent=tmp_path, settings=settings) as guarded:
         scrape(guarded, DEPLOY / file, tmp_path)
@@ -80,10 +79,7 @@ def scrape(cluster: Cluster, settings: Path, checkout: Path) -> None:
     text = re.sub(r"targets: .*", f"targets: {targets}", settings.read_text().replace("10s", "1s"))
     directory = checkout / "deploy" / "prometheus"
     directory.mkdir(parents=True)
-    token = checkout / local_cluster.TOKEN
-    token.parent.mkdir()
-    token.write_text(f"{TOKEN}\n")
-    (directory / "prometheus.yml").write_text(text.replace("/run/secrets/http-token", str(token)))
+    (directory / "prometheus.yml").write_text(text)
     shutil.copy(RULES, directory)
     (port,) = free_ports(1)
     command = [

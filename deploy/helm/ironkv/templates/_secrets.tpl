@@ -72,7 +72,7 @@ not connect to the running ones, which can happen with auth.existingSecret.
 {{- end -}}
 
 {{/*
-Reference to `password` or `http-token` for the chart's own clients, given as (list $ KEY). While there is a previous
+Reference to a secret such as `password` for the chart's own clients, given as (list $ KEY). While there is a previous
 value, every pod accepts that one, but maybe not the new one yet.
 */}}
 {{- define "ironkv.clientSecret" -}}

@@ -25,8 +25,6 @@ spec:
     - port: http
       path: /metrics
       interval: {{ .Values.serviceMonitor.interval }}
-      authorization:
-        credentials: {{ include "ironkv.clientSecret" (list . "http-token") }}
       {{- if .Values.tls.enabled }}
       scheme: https
       tlsConfig:
