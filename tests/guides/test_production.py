@@ -113,6 +113,8 @@ def check_rights(site: Installation) -> None:
     assert "user=app" in as_user(site, "app", "CLIENT LIST")  # a worker of RQ 2 does not start without it
     for user, command in [
         ("app", "FLUSHALL"),
+        ("app", "SWAPDB 0 1"),
+        ("app", "FUNCTION FLUSH"),
         ("app", "IRONKV BACKUP"),
         ("backup", "DEL orders"),
         ("monitor", "GET orders"),

@@ -18,7 +18,7 @@ CERTIFICATE: Final = "node.pem"
 USERS: Final = {
     "admin": "~* &* +@all",
     # RQ and BullMQ send CLIENT LIST.
-    "app": "~* &* +@all -@admin +client|list -flushall -flushdb",
+    "app": "~* &* +@all -@admin +client|list -flushall -flushdb -swapdb -function|flush",
     "backup": "+ironkv|backup +ironkv|records +ironkv|entries +raft|status +shards|status +info",
     # CONFIG GET would reveal `requirepass`.
     "monitor": "+ping +info +raft|members +shards|status",
