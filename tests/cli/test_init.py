@@ -99,9 +99,7 @@ def test_key_in_the_operators_own_ca_file_stays_out_of_the_bundles() -> None:
     assert not (FOLDER / "ca.pem").stat().st_mode & 0o077
 
 
-@pytest.mark.parametrize(
-    "host", ["node1", "DB-1.Example.com", "10.0.0.1", "fd00:0::1", f"{'a' * 60}.example.com"]
-)
+@pytest.mark.parametrize("host", ["node1", "DB-1.Example.com", "10.0.0.1", f"{'a' * 52}.example.com"])
 def test_bundle_has_valid_settings_and_a_certificate_for_its_host(host: str) -> None:
     assert run(host, "node2", "node3") == 0
     host = inventory.checked_host(host)
@@ -110,6 +108,14 @@ def test_bundle_has_valid_settings_and_a_certificate_for_its_host(host: str) -> 
     settings = sources.load([bundle.SETTINGS], {})
     assert settings.cluster.nodes[0].id == settings.node.id
     assert tls.peer_rejection(tls.Files("node.pem", "node.pem", "ca.pem"), host) is None
+
+
+def test_ipv6_address_in_a_folder_of_an_earlier_version_still_works() -> None:
+    run(*NODES)
+    file = FOLDER / "cluster.json"
+    file.write_text(file.read_text().replace("node1", "fd00::1"))
+    assert run("fd00::1") == 0
+    assert settings_of("fd00::1")["node"]["id"] == "ip-fd00--1"
 
 
 def make_own_ca(key: Path, certificate: Path, options: str = "") -> None:
@@ -231,7 +237,7 @@ def test_archive_credentials(monkeypatch: pytest.MonkeyPatch, capsys: pytest.Cap
     [
         ["root@node4"], ["node4:7000"], ["../node4"], ["10.0.0.256"], ["proxy"], ["--maxmemory=lots"],
         ["--maxmemory=0"], ["--name=a b"], ["--archive=file:///backups"], ["--proxy-port=6999"],
-        ["--remove=node9"], ["node4", "--remove=nod2"],
+        ["--remove=node9"], ["node4", "--remove=nod2"], ["fd00::4"], [f"{'a' * 53}.example.com"],
     ],
 )  # fmt: skip
 def test_bad_argument_changes_nothing(words: list[str]) -> None:

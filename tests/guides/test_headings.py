@@ -18,6 +18,7 @@ WITHOUT_COMMANDS = {
     "Renew certificates and rotate secrets",
     "A connection fails",
     "Host names and DNS",
+    "Change an address in the production setup",
     "Flushed data stays on the disk",
 }
 """Sections that only explain or introduce, or whose tests take their commands from other sections."""

@@ -133,6 +133,19 @@ def test_proxy_runs_without_access_to_a_node(network: Machines) -> None:
     assert "Permission denied" in network.attempt("node1", f"runuser -u {user} cat /etc/ironkv/node1.toml")[1]
 
 
+def test_host_name_may_have_only_an_ipv6_address(network: Machines) -> None:
+    network.run("node1", "ip address add fd00::1/64 dev eth0 nodad\necho fd00::1 six >> /etc/hosts")
+    network.run(
+        "node1", f"{IRONKV} init six --name shop --maxmemory 64mb --dir six\n{IRONKV} install six/six.tar"
+    )
+    network.run("node1", f"timeout 60 sh -c 'until {IRONKV} status; do sleep 1; done'")
+    login = "import redis; print(redis.Redis(username='app', password=input()).incr('orders'))"
+    assert network.run("node1", f'/opt/ironkv/bin/python -c "{login}" < six/app.secret') == "1\n"
+    scrape = "import ssl, sys, urllib.request as r; r.urlopen(sys.argv[1], context=ssl.SSLContext())"
+    for host in ("six", "10.0.0.1"):
+        network.run("node1", f"/usr/bin/python3 -c '{scrape}' https://{host}:8379/metrics")
+
+
 def test_bundle_from_an_outdated_copy_of_the_folder_is_refused(network: Machines) -> None:
     install_copy = f"{IRONKV} install copy/node1.tar"
     network.run("node1", f"cp -a ironkv-production copy\n{IRONKV} init\n{INSTALL}")

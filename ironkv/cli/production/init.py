@@ -258,6 +258,11 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
     print(f"  certificates: valid until {authority.valid_until:%Y-%m-%d}; this command renews them")
     print(f"  maxmemory:    {size(settings.limits.maxmemory)}, set in {folder / OWN_SETTINGS}")
     _print_protection(hosts, settings, variables)
+    if any(host.replace(".", "").isdigit() for host in hosts if host not in before.hosts):
+        print(
+            "\nA node that is named by its IP address cannot move to another one. Prefer host names, which "
+            "/etc/hosts can give."
+        )
     for host in options.remove:
         note = (
             f"\nThe files on {host} still give full access to the cluster. To delete them, or to replace the "
@@ -307,6 +312,13 @@ def _check_removed(folder: Path, hosts: list[str], removed: list[str]) -> None:
 
 def _hosts(before: list[str], added: list[str], removed: list[str]) -> list[str]:
     """Return the new list of machines. Raises WrongUsage."""
+    for host in added:
+        # The guides' commands use one word for a machine, for its node and for its service.
+        if node_id(host) != host and host not in before:
+            raise WrongUsage(
+                f"{host} cannot be the name of a node, because it is an IPv6 address or has more than 64 "
+                "characters. Give the machine a short name, in DNS or in /etc/hosts of all machines"
+            )
     hosts = [host for host in dict.fromkeys([*before, *added]) if host not in removed]
     if removed and (len(hosts) < 2 or {*hosts}.isdisjoint(before)):
         raise WrongUsage(
@@ -315,8 +327,6 @@ def _hosts(before: list[str], added: list[str], removed: list[str]) -> list[str]
         )
     if not hosts:
         raise WrongUsage("name the machines of the cluster, as in `ironkv init node1 node2 node3`")
-    if len({*map(node_id, hosts)}) < len(hosts):
-        raise WrongUsage("the host names must differ in their first 64 characters")
     return hosts
 
 

@@ -198,7 +198,11 @@ def _check_machine(inventory: Inventory, installed: Inventory | None, *, is_behi
                 f"bundle, {bundle.file_name(installed.host)}, includes the proxy"
             )
         if installed.host != PROXY_ONLY:
-            raise Refused(f"this bundle is for {inventory.host}, but this machine is {installed.host}")
+            raise Refused(
+                f"this bundle is for {inventory.host}, but this machine is {installed.host}. If the machine "
+                "has a new name or address, see "
+                "docs/guides/members.md#change-an-address-in-the-production-setup"
+            )
     for file in (*INSTALLED.glob("*.toml"), INSTALLED / "tools.env"):
         if file.exists():
             raise Refused(f"{file} was written by hand, so this machine may belong to another cluster")

@@ -126,14 +126,19 @@ def checked_host(text: str) -> str:
         except ValueError:
             pass
     elif host in _RESERVED:
-        raise ValueError(f"a node cannot be called {host}: use the machine's full name or its IP address")
+        raise ValueError(
+            f"a node cannot be called {host}: give the machine another name, such as its full one"
+        )
     elif _is_host_name(host):
         return host
     raise ValueError("must be a host name or an IP address, without a user or a port")
 
 
 def node_id(host: str) -> str:
-    """Return the id of a machine's node: the host itself, unless that is too long or an IPv6 address."""
+    """Return the id of a machine's node: the host itself, unless that is too long or an IPv6 address.
+
+    Only version 0.10.0 has accepted such hosts.
+    """
     return f"ip-{host.replace(':', '-')}" if ":" in host else host[:64]
 
 

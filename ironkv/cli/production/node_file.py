@@ -71,7 +71,7 @@ def node_settings(own: Tree, host: str, hosts: Sequence[str], secrets: Mapping[s
     for key in (*fixed, "cluster.join", "cluster.secret_file"):
         if value_at(own, tuple(key.split("."))) is not None:
             raise WrongUsage(f"{OWN_SETTINGS} must not set {key}, which `ironkv init` decides")
-    tree = nest({"http.bind": "::" if ":" in host else "0.0.0.0"})
+    tree = nest({"http.bind": "::"})
     merge(tree, own)
     merge(tree, nest(fixed))
     return tree

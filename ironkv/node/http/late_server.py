@@ -27,6 +27,14 @@ DELAY_MS: Final = 1_000
 """Time that the election gets before the server is loaded, unless a connection arrives sooner."""
 
 
+def _listen(host: str, port: int) -> socket.socket:
+    """Return a listening socket. `::` stands for all addresses, also without IPv6. Raises OSError."""
+    if host == "::" and not socket.has_dualstack_ipv6():
+        host = "0.0.0.0"
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    return socket.create_server((host, port), family=family, backlog=128, dualstack_ipv6=host == "::")
+
+
 class LateServer:
     """The HTTP port of a node. Call its methods on the node's event loop."""
 
@@ -41,9 +49,7 @@ class LateServer:
         self._of_peers: ssl.SSLContext | None = None
         """Context for connections to other nodes, if the certificates were renewed before the server ran."""
         self._server: HttpServer | None = None
-        http = settings.http
-        family = socket.AF_INET6 if ":" in http.bind else socket.AF_INET
-        self._socket = socket.create_server((http.bind, http.port), family=family, backlog=128)
+        self._socket = _listen(settings.http.bind, settings.http.port)
         self._is_stopped = False
         arrivals = select.poll()
         arrivals.register(self._socket, select.POLLIN)
