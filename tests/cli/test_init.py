@@ -220,10 +220,10 @@ def test_archive_credentials(monkeypatch: pytest.MonkeyPatch, capsys: pytest.Cap
     run(*NODES, "--archive=s3://backups/shop")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "the operator's own")
     run()
-    assert bundle_of("node1")[bundle.CREDENTIALS] == b"AWS_SECRET_ACCESS_KEY='of the $nodes'\n"
+    assert bundle_of("node1")[inventory.CREDENTIALS] == b"AWS_SECRET_ACCESS_KEY='of the $nodes'\n"
     Path("file").write_text('# rotated\nexport AWS_ACCESS_KEY_ID="new"\n')
     run("--archive-credentials=file")
-    assert bundle_of("node1")[bundle.CREDENTIALS] == b"AWS_ACCESS_KEY_ID='new'\n"
+    assert bundle_of("node1")[inventory.CREDENTIALS] == b"AWS_ACCESS_KEY_ID='new'\n"
     for line in ("LD_PRELOAD=hidden", "hidden", "AWS_SESSION_TOKEN=hidden"):
         Path("file").write_text(line)
         assert run("--archive-credentials=file") == exit_status.USAGE

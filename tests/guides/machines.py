@@ -31,6 +31,7 @@ PATH = "/usr/local/bin:/usr/bin:/usr/sbin"
 
 SSH = """\
 #!/bin/sh
+while test "$1" = -o; do shift 2; done
 machine=${{1#root@}}
 shift
 exec nsenter --target "$(cat {folder}/$machine.pid)" --all \\

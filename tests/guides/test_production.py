@@ -39,7 +39,7 @@ from tests.guides.installation import (
 )
 from tests.guides.machines import machines
 from tests.guides.sections import blocks_of, command_of, filled
-from tests.programs import OPENSSL
+from tests.programs import IPTABLES, OPENSSL
 
 MIGRATION = "migration.md", "From a running Redis to IronKV"
 UNDO = "undo.md", "Undo from a node's directory"
@@ -84,7 +84,8 @@ def set_up(site: Installation, *, has_redis: bool) -> None:
     for subject in ("certificates", "proxies", "archive", "passwords"):
         assert f"✓ {subject}" in findings, findings
     assert "✓ nodes" in site.machines.attempt("node2", "ironkv doctor")[1]  # from the installed files
-    site.run(". ./bucket.env\n" + "".join(blocks_of("production.md", "Test the restore")))
+    for machine in (ADMIN, "node2"):  # tools.env has the bucket's credentials
+        site.run(*blocks_of("production.md", "Test the restore"), on=machine)
     for port in (site.proxy_port, site.proxy_port + 1):
         login = f"REDISCLI_AUTH=$(cat {FOLDER}/app.secret) {REDIS_CLI} --user app"
         assert site.run(f"ssh {APP} {login} -p {port} EXISTS orders").strip() == "0"
@@ -243,6 +244,10 @@ def replace_a_machine(site: Installation) -> None:
     site.run("ironkv members transfer node1")
     site.machines.replace("node1")
     assert "backed up" in site.run("ironkv backup node1-is-lost.backup --leader", on="node2")
+    site.machines.run("node1", f"{IPTABLES.require()} -I INPUT -j DROP")  # a dead machine refuses nothing
+    assert site.run("timeout 60 redis-cli -e PING") == "note: node1 does not answer\nPONG\n"
+    assert "backed up" in site.run(BACKUP_JOB)
+    site.machines.run("node1", f"{IPTABLES.require()} -F")
     site.install_on("node1")
     status, refusal = site.attempt(f"ssh node1 /opt/ironkv/bin/ironkv install - < {FOLDER}/node2.tar")
     assert status != 0

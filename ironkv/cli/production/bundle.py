@@ -16,12 +16,18 @@ from typing import BinaryIO, Final
 
 from ironkv import exit_status
 from ironkv.cli.failure import Refused
-from ironkv.cli.production.inventory import ADMIN_SECRET, AUTHORITY, INVENTORY, PROXY_ONLY, Inventory
+from ironkv.cli.production.inventory import (
+    ADMIN_SECRET,
+    AUTHORITY,
+    CREDENTIALS,
+    INVENTORY,
+    PROXY_ONLY,
+    Inventory,
+)
 from ironkv.cli.production.node_file import CERTIFICATE
 from ironkv.system import tls
 
 SETTINGS: Final = "node.toml"
-CREDENTIALS: Final = "archive.env"
 NODE_FILES: Final = (INVENTORY, SETTINGS, CERTIFICATE, AUTHORITY, ADMIN_SECRET, CREDENTIALS)
 PROXY_FILES: Final = (INVENTORY, AUTHORITY)
 CHECKSUMS: Final = "SHA256SUMS"

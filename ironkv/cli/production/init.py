@@ -33,6 +33,7 @@ from ironkv.cli.production.inventory import (
     ADMIN_SECRET,
     AUTHORITY,
     AUTHORITY_KEY,
+    CREDENTIALS,
     INVENTORY,
     LOST_FOLDER,
     PROXY_ONLY,
@@ -192,7 +193,7 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
     files = {
         ".gitignore": b"*\n",
         OWN_SETTINGS: own.as_string().encode(),
-        bundle.CREDENTIALS: credentials.encode(variables),
+        CREDENTIALS: credentials.encode(variables),
     }
     if before.hosts:
         stored = {name: read_secret(folder / f"{name}.secret") for name in SECRETS}
@@ -241,7 +242,7 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
                 CERTIFICATE: certificate,
                 AUTHORITY: _only_certificates(trusted),
                 ADMIN_SECRET: f"{admin}\n".encode(),
-                bundle.CREDENTIALS: files[bundle.CREDENTIALS] if settings.archive.url else b"",
+                CREDENTIALS: files[CREDENTIALS] if settings.archive.url else b"",
             }
         )
 
@@ -361,7 +362,7 @@ def _credentials(folder: Path, options: argparse.Namespace) -> dict[str, str]:
     """
     if options.archive_credentials:
         return credentials.portable(credentials.from_file(options.archive_credentials))
-    file = folder / bundle.CREDENTIALS
+    file = folder / CREDENTIALS
     stored = credentials.from_file(file) if file.exists() else {}
     if options.archive:
         stored |= credentials.from_environment(options.archive, os.environ)

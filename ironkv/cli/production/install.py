@@ -35,6 +35,7 @@ from ironkv.cli.production import bundle
 from ironkv.cli.production.inventory import (
     ADMIN_SECRET,
     AUTHORITY,
+    CREDENTIALS,
     DATA,
     INSTALLED,
     INVENTORY,
@@ -395,7 +396,7 @@ def _node_files(content: dict[str, bytes], inventory: Inventory, node: str) -> l
     return [
         _WantedFile(INSTALLED / CERTIFICATE, content[CERTIFICATE], 0o640),
         _WantedFile(settings_file, content[bundle.SETTINGS], 0o640, "" if is_same else node),
-        _WantedFile(INSTALLED / "generated" / f"{name}.env", content[bundle.CREDENTIALS], 0o600, node),
+        _WantedFile(INSTALLED / "generated" / f"{name}.env", content[CREDENTIALS], 0o600, node),
         _WantedFile(INSTALLED / ADMIN_SECRET, content[ADMIN_SECRET], 0o600),
         *(_WantedFile(INSTALLED / each, shell[each], 0o755 if "bin/" in each else 0o644) for each in shell),
         _unit("ironkv@.service", node),

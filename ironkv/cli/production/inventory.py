@@ -6,8 +6,8 @@ either of them in the same way:
     cluster.json   the inventory
     ca.pem         the certificate authority
     admin.secret   the password of the user `admin`; admin.secret.old overrides it (see `passwords`)
-    tools.env      the same connection as environment variables, for a shell
-    bin/redis-cli  runs the real redis-cli with that connection
+    tools.env      the same connection and the archive's credentials as environment variables, for a shell
+    bin/redis-cli  runs the real redis-cli with that connection, at the first node that answers
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ AUTHORITY: Final = "ca.pem"
 AUTHORITY_KEY: Final = "ca.key"
 ADMIN: Final = "admin"
 ADMIN_SECRET: Final = "admin.secret"
+CREDENTIALS: Final = "archive.env"
 INSTALLED: Final = Path("/etc/ironkv")
 DATA: Final = Path("/var/lib/ironkv")
 """Folder with the data directories, as in deploy/systemd/ironkv@.service."""
@@ -43,17 +44,36 @@ _TOOLS_ENV: Final = """\
 # Written by IronKV. Load this file into a shell with the command `.`, and the tools need no options.
 export IRONKV_ENDPOINTS={endpoints} IRONKV_CACERT={folder}/ca.pem
 export IRONKV_USER=admin IRONKV_PASSWORD="{password}"
+# The archive's credentials. The token of an earlier login to AWS would not fit them.
+if grep -qs ^AWS_ACCESS_KEY_ID= {credentials}; then unset AWS_SESSION_TOKEN; fi
+if test -r {credentials}; then set -a; . {credentials}; set +a; fi
 DATA={data}
 PATH={folder}/bin:$PATH
 """
 _REDIS_CLI: Final = """\
 #!/bin/sh -e
 # Written by IronKV. Runs redis-cli as the user admin. Your own options, such as -h, override those below.
+# Without this script's folder in the PATH, the following lines find the real redis-cli.
+PATH=$(printf '%s\\n' "$PATH" | tr : '\\n' | grep -vxF -e "${{0%/*}}" -e "${{0%/*}}/" | paste -s -d : -)
+
+# Older versions of redis-cli have no timeout, and would wait minutes for a dead machine.
+answers() (
+    unset REDISCLI_AUTH
+    redis-cli -h "$1" -p {port} --tls --cacert {folder}/ca.pem PING &
+    probe=$!
+    (sleep 3; kill $probe) &
+    trap "kill $! || true" EXIT
+    wait $probe
+) </dev/null >/dev/null 2>&1
+
+for host in {hosts}; do
+    case " $* " in *" -h "* | *" -u "*) break ;; esac
+    if test "$host" = {last_host} || answers "$host"; then break; fi
+    echo "note: $host does not answer" >&2
+done
 REDISCLI_AUTH=${{IRONKV_PASSWORD:-{password}}}
 export REDISCLI_AUTH
-# Without this script's folder in the PATH, the next line finds the real redis-cli.
-PATH=$(printf '%s\\n' "$PATH" | tr : '\\n' | grep -vxF -e "${{0%/*}}" -e "${{0%/*}}/" | paste -s -d : -)
-exec redis-cli -h {host} -p {port} --tls --cacert {folder}/ca.pem --user "${{IRONKV_USER:-admin}}" "$@"
+exec redis-cli -h "$host" -p {port} --tls --cacert {folder}/ca.pem --user "${{IRONKV_USER:-admin}}" "$@"
 """
 
 
@@ -112,8 +132,13 @@ class Inventory(NamedTuple):
         quoted = shlex.quote(str(folder.absolute()))
         password = f"$(cat {quoted}/{ADMIN_SECRET}.old 2>/dev/null || cat {quoted}/{ADMIN_SECRET})"
         values = {"folder": quoted, "password": password}
-        environment = _TOOLS_ENV.format(endpoints=shlex.quote(self.endpoints), data=DATA, **values)
-        script = _REDIS_CLI.format(host=self.host or self.hosts[0], port=self.port, **values)
+        credentials = f"generated/{node_id(self.host)}.env" if self.host else CREDENTIALS
+        environment = _TOOLS_ENV.format(
+            endpoints=shlex.quote(self.endpoints), credentials=f"{quoted}/{credentials}", data=DATA, **values
+        )
+        # On a node's machine, a command such as SHUTDOWN must not reach another node.
+        hosts = [self.host] if self.host else self.hosts
+        script = _REDIS_CLI.format(hosts=" ".join(hosts), last_host=hosts[-1], port=self.port, **values)
         return {"tools.env": os.fsencode(environment), "bin/redis-cli": os.fsencode(script)}
 
 

@@ -20,6 +20,7 @@ from ironkv.cli.production.inventory import (
     ADMIN_SECRET,
     AUTHORITY,
     AUTHORITY_KEY,
+    CREDENTIALS,
     INSTALLED,
     INVENTORY,
     LOST_FOLDER,
@@ -58,7 +59,7 @@ def files_from(copy: Path) -> dict[str, bytes]:
     installed = {bundle.SETTINGS: text, ADMIN_SECRET: (copy / ADMIN_SECRET).read_bytes()}
     return {
         OWN_SETTINGS: (SETTINGS_HEADING + tomlkit.dumps(own)).encode(),
-        bundle.CREDENTIALS: credentials.encode(credentials.from_file(copy / "generated" / f"{name}.env")),
+        CREDENTIALS: credentials.encode(credentials.from_file(copy / "generated" / f"{name}.env")),
         AUTHORITY_KEY: key,
         AUTHORITY: certificate + (copy / AUTHORITY).read_bytes(),
         **{f"{each}.secret": f"{secret}\n".encode() for each, secret in secrets.items()},
