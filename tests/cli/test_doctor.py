@@ -463,3 +463,13 @@ def test_a_certificate_for_servers_only_comes_before_its_consequences() -> None:
     assert found[0].text == "node1: use clientAuth"
     assert [each.subject for each in found if each.is_problem] == [*["certificates"] * 3, "leader"]
     assert "links" not in [each.subject for each in found], "they are not called fine"
+
+
+def test_node_that_cannot_be_asked_because_its_certificate_has_expired() -> None:
+    nodes = cluster()
+    nodes[1] = NodeStatus(
+        "node2", "127.0.0.1", 6379, why="certificate verify failed: certificate has expired"
+    )
+    first, *_ = wrong(nodes)
+    assert (first.subject, first.node) == ("certificates", "node2")
+    assert "`ironkv init`, and then `ironkv install`" in first.text

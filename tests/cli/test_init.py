@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
+import threading
 import tomllib
 from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +22,7 @@ from ironkv import exit_status
 from ironkv.cli.__main__ import main
 from ironkv.cli.online.connection_options import endpoints_from
 from ironkv.cli.parser import parse
-from ironkv.cli.production import bundle, credentials, init, inventory
+from ironkv.cli.production import authority, bundle, credentials, init, inventory
 from ironkv.config import sources
 from ironkv.storage.directory import replacing
 from ironkv.system import tls
@@ -364,6 +368,28 @@ def test_tools_connect_from_the_folder(monkeypatch: pytest.MonkeyPatch) -> None:
     assert found[0].context is not None
     (other, *_) = endpoints_from(parse(["status", f"--dir={FOLDER}", "--user=monitor", "-a", "its own"]))
     assert (other.user, other.password) == ("monitor", "its own")
+
+
+def test_doctor_names_the_commands_that_renew_an_expired_certificate(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def shake_hands() -> None:
+        with contextlib.suppress(OSError):
+            context.wrap_socket(node.accept()[0], server_side=True).close()
+
+    with socket.create_server(("127.0.0.1", 0)) as node:
+        run("127.0.0.1", "--name=shop")
+        file = FOLDER / "cluster.json"
+        file.write_text(file.read_text().replace(": 7000,", f": {node.getsockname()[1]},"))
+        issuer = authority.Authority((FOLDER / "ca.key").read_bytes(), (FOLDER / "ca.pem").read_bytes())
+        monkeypatch.setattr(authority, "CERTIFICATE_LIFE", timedelta(hours=-1))
+        Path("node.pem").write_bytes(issuer.issue("127.0.0.1"))
+        context = tls.server_context(tls.Files("node.pem", "node.pem", "", "no"))
+        server = threading.Thread(target=shake_hands, daemon=True)
+        server.start()
+        assert main(["doctor", f"--dir={FOLDER}"]) == 2
+        server.join()
+    assert "run `ironkv init`, and then `ironkv install`" in capsys.readouterr().out
 
 
 def test_password_of_one_cluster_is_not_sent_to_another(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -31,6 +31,10 @@ EXPIRING: Final = {
     "authority": "its CA certificate",
 }
 """Words for each certificate whose validity a node reports, by its name in INFO."""
+RENEWAL: Final = (
+    "In the production setup, run `ironkv init`, and then `ironkv install` with each machine's new bundle: "
+    "see docs/guides/production.md#change-a-setting-or-renew-the-certificates. Otherwise replace the files"
+)
 DAY_S: Final = 86_400
 SOON_S: Final = 14 * DAY_S
 SOON_SHARE: Final = 0.2
@@ -46,6 +50,18 @@ def judge(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     yield from _certificates(there)
     yield from _outdated_settings(there)
     yield from _unstored_users(there)
+
+
+def judge_unreachable(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """Report the nodes that cannot be asked for their certificates, because these have expired."""
+    for node in nodes:
+        if is_expiry(node.why):
+            yield trouble("certificates", f"{node.id}: its certificate has expired. {RENEWAL}").about(node.id)
+
+
+def is_expiry(error: str) -> bool:
+    """Return whether the text of a connection's error is that of OpenSSL for an expired certificate."""
+    return "certificate has expired" in error
 
 
 def _secrets(there: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -146,15 +162,14 @@ def _certificates(there: Sequence[NodeStatus]) -> Iterator[Finding]:
                 continue
             is_soon = left < min(SOON_S, SOON_SHARE * (end - begin))
             has_problem |= is_soon
+            remedy = RENEWAL if field == "certificate" else "Replace the files"
             if left <= 0:
                 yield trouble(
                     "certificates",
-                    f"{node.id}: {what} expired {_period(-left)} ago, so connections fail. Replace the files",
+                    f"{node.id}: {what} expired {_period(-left)} ago, so connections fail. {remedy}",
                 )
             elif is_soon:
-                yield warning(
-                    "certificates", f"{node.id}: {what} expires in {_period(left)}. Replace the files"
-                )
+                yield warning("certificates", f"{node.id}: {what} expires in {_period(left)}. {remedy}")
             else:
                 lasting.append(left)
     if lasting and not has_problem:

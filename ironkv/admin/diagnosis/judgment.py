@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 CHECKS: Final[list[HealthChecks]] = [
     HealthChecks(
-        of_all_members=[cluster_checks.judge],
+        of_all_members=[cluster_checks.judge, credential_checks.judge_unreachable],
         of_answering_nodes=[
             node_checks.judge,
             setting_checks.judge,

@@ -13,6 +13,7 @@ from ironkv.admin.client.access import Unreachable
 from ironkv.admin.client.cluster_client import NoLeader
 from ironkv.admin.client.endpoints import choose_endpoint
 from ironkv.admin.client.outcomes import is_rejected_login
+from ironkv.admin.diagnosis.credential_checks import RENEWAL, is_expiry
 from ironkv.admin.diagnosis.findings import Finding, Level, trouble, worst
 from ironkv.admin.diagnosis.judgment import judge
 from ironkv.cli import arguments, output
@@ -84,6 +85,8 @@ def _folder_of_init(options: argparse.Namespace) -> Path | None:
 
 
 def _no_answer(error: Unreachable) -> Finding:
+    if is_expiry(str(error)):
+        return trouble("certificates", f"a node's certificate has expired, so connections fail. {RENEWAL}")
     return trouble(
         "nodes", f"the node does not answer: {error}. Check that it is running, and read its log file"
     )
