@@ -28,12 +28,12 @@ NODES = ("node1", "node2", "node3")
 SPARE = "node4"
 ADMIN = "desk"
 """The operator's computer, which also has the bucket and fetches the daily backup."""
-MACHINES = (*NODES, SPARE, ADMIN)
+APP = "app1"
+"""Machine that runs the application, and has only a proxy."""
+MACHINES = (*NODES, SPARE, ADMIN, APP)
 FOLDER = "ironkv-production"
 MONITORS = ("node1", "node2")
 """Machines that run Prometheus."""
-APP = "node3"
-"""Machine that runs the application."""
 REDIS_ADDRESS = "10.0.0.1:6379"
 """The old Redis, which runs on node1."""
 REDIS_PASSWORD = "the-password-of-the-old-redis"
@@ -98,6 +98,8 @@ class Application:
         self._machines = machines
         self.lost: Collection[int] = ()
         """Acknowledged orders that a restore has discarded."""
+        self.may_fail = 0
+        """Order that was in flight when all nodes were lost for good, so that its outcome is unknown."""
         folder = machines.shared / "shop"
         packages = Path(redis.__file__).parents[1]
         for package in (packages / "redis", *packages.glob("async_timeout")):  # the second for Python 3.11.2
@@ -117,12 +119,16 @@ class Application:
     def stop(self) -> None:
         self._machines.run(APP, "systemctl stop shop")
 
+    def outcomes(self) -> list[str]:
+        """Return the line that the application has logged for each order, beginning with order 1."""
+        return self._machines.run(APP, "cat /var/lib/shop/orders.log 2>/dev/null || true").splitlines()
+
     def orders(self) -> list[int]:
         """Return the orders that the cluster must have. Fails if the application has seen an error."""
-        lines = self._machines.run(APP, "cat /var/lib/shop/orders.log 2>/dev/null || true").splitlines()
-        errors = [line for line in lines if line.startswith("error")]
-        assert not errors, errors
-        return [int(line) for line in lines if int(line) not in self.lost]
+        lines = self.outcomes()
+        errors = {number: line for number, line in enumerate(lines, 1) if line.startswith("error")}
+        assert errors.keys() <= {self.may_fail}, errors
+        return [int(line) for line in lines if line.isdigit() and int(line) not in self.lost]
 
     def wait_for_orders(self) -> None:
         goal = len(self.orders()) + 20
@@ -142,7 +148,7 @@ class Installation:
             self._redis = Path(
                 shutil.copytree(self._redis.parent, machines.shared / "redis", symlinks=True), "bin"
             )
-        for name in (*NODES, ADMIN):
+        for name in (*NODES, ADMIN, APP):
             self.install_on(name)
         machines.run(ADMIN, "ln -s /opt/ironkv/bin/ironkv /usr/local/bin/")  # in place of pipx
         GARAGE.require()

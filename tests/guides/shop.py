@@ -1,6 +1,6 @@
 """The application of `test_production.py`: it appends the numbers 1, 2, 3, … to the list `orders`.
 
-It runs as a service beside a node, with the client of the production guide, and connects to
+It runs as a service beside a proxy, with the client of the production guide, and connects to
 `REDIS_URL`. The file `orders.log` in its working directory gets a line for each order: the number if the
 order was acknowledged and can be read, and otherwise the error. After a restart, the numbers continue.
 """

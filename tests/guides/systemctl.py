@@ -7,9 +7,9 @@ For `Type=notify`, it returns when the service is ready. It does not apply the u
 from __future__ import annotations
 
 import os
+import pwd
 import select
 import shlex
-import shutil
 import signal
 import socket
 import subprocess
@@ -43,7 +43,8 @@ def start(name: str) -> None:
     (user,) = unit["User"]
     for directory in " ".join(unit["StateDirectory"]).split():
         Path("/var/lib", directory).mkdir(parents=True, exist_ok=True)
-        shutil.chown(Path("/var/lib", directory), user, user)
+        if Path("/var/lib", directory).stat().st_uid != pwd.getpwnam(user).pw_uid:
+            subprocess.run(["chown", "-R", f"{user}:{user}", Path("/var/lib", directory)], check=True)
     notifications = Path(f"/run/{name}.notify")
     notifications.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager, open(f"/run/{name}.log", "ab") as log:
@@ -86,7 +87,8 @@ def main_pid(name: str) -> str:
 if __name__ == "__main__":
     match sys.argv[1:]:
         case ["enable", "--now", name] | ["start", name]:
-            start(name)
+            if main_pid(name) == "0":
+                start(name)
         case ["restart", name]:
             stop(name)
             start(name)

@@ -5,9 +5,9 @@ guide says to stop the clients. After each step, the application has seen no err
 its orders once, the doctor has no warning, and Prometheus has no alert.
 
 The test runs in two forms. The ordinary form links to this checkout instead of running pip, and its
-`systemctl` is a stand-in. The nightly form builds and installs a wheel, and boots the nodes' machines
-with a real systemd. In both, `ssh` and `scp` are stand-ins, `maxmemory` suits a small machine, Prometheus
-scrapes more often, and the test answers questions with `--yes`.
+`systemctl` is a stand-in. The nightly form builds and installs a wheel, and boots the machines of the nodes
+and of the application with a real systemd. In both, `ssh` and `scp` are stand-ins, `maxmemory` suits a small
+machine, Prometheus scrapes more often, and the test answers questions with `--yes`.
 
 `GUIDE_STEPS=undo_a_flush,restart_all_nodes` runs only these steps of the week.
 """
@@ -49,6 +49,16 @@ REDIS_CLI = "/usr/local/bin/redis-cli"
 OLD_SETTINGS = "still runs with its old settings"
 CUSTOMERS = 2_000
 """Number of keys that the old Redis has in addition to the orders."""
+CONTAINER = """\
+ip link add {bridge} up type bridge
+ip address add {network}.1/16 dev {bridge}
+ip netns add {bridge}
+ip link add to-{bridge} up master {bridge} type veth peer name eth0 netns {bridge}
+ip -n {bridge} address add {network}.2/16 dev eth0
+ip -n {bridge} link set eth0 up
+ip -n {bridge} route add default via {network}.1
+"""
+"""Script that creates a bridge, and on it a network namespace of the same name."""
 
 
 # -- the production guide
@@ -79,6 +89,7 @@ def set_up(site: Installation, *, has_redis: bool) -> None:
         printed += site.machines.run(ADMIN, command_of(*MIGRATION, "ironkv init --proxy-port"))
         site.proxy_port = 6390
     printed += site.machines.run(ADMIN, install)
+    printed += site.machines.run(ADMIN, *blocks_of("production.md", "Add a machine for the application"))
     site.check_doctor()
     findings = site.machines.attempt(ADMIN, doctor)[1]
     for subject in ("certificates", "proxies", "archive", "passwords"):
@@ -86,9 +97,10 @@ def set_up(site: Installation, *, has_redis: bool) -> None:
     assert "✓ nodes" in site.machines.attempt("node2", "ironkv doctor")[1]  # from the installed files
     for machine in (ADMIN, "node2"):  # tools.env has the bucket's credentials
         site.run(*blocks_of("production.md", "Test the restore"), on=machine)
-    for port in (site.proxy_port, site.proxy_port + 1):
-        login = f"REDISCLI_AUTH=$(cat {FOLDER}/app.secret) {REDIS_CLI} --user app"
-        assert site.run(f"ssh {APP} {login} -p {port} EXISTS orders").strip() == "0"
+    login = f"REDISCLI_AUTH=$(cat {FOLDER}/app.secret) {REDIS_CLI} --user app"
+    for machine in ("node3", APP):
+        for port in (site.proxy_port, site.proxy_port + 1):
+            assert site.run(f"ssh {machine} {login} -p {port} EXISTS orders").strip() == "0"
     site.check_console()
     check_secrets_are_hidden(site, printed)
     set_up_prometheus(site)
@@ -144,16 +156,17 @@ def migrate_from_redis(site: Installation) -> None:
     assert site.run(f"{print_user.strip()} | {to_redis}").strip() == "OK"
     copied = site.run(source + filled(copy, address))
     own_options = "IRONKV_PROXY_OPTIONS=--maxclients 5000\n"
-    for node in NODES:
-        site.run(f"echo {own_options.strip()} > /etc/ironkv/proxy.env\n{filled(relay, address)}", on=node)
+    for machine in (*NODES, APP):
+        site.machines.run(machine, f"echo {own_options.strip()} > /etc/ironkv/proxy.env")
+        site.machines.run(machine, filled(relay, address))
     site.application.connect_to(site.url_of("app.secret"))  # the only change of its settings
     assert switch.strip() in copied
-    assert "3 relaying proxies" in site.run(source + switch)
+    assert "4 relaying proxies" in site.run(source + switch)
     site.check_orders()
     if APP not in site.machines.booted:
         site.application.stop()  # only a real systemd keeps the proxy's port open during a restart
-    for node in NODES:
-        assert site.run(f"{stop_relaying}cat /etc/ironkv/proxy.env", on=node) == own_options
+    for machine in (*NODES, APP):
+        assert site.machines.run(machine, f"{stop_relaying}cat /etc/ironkv/proxy.env") == own_options
     if APP not in site.machines.booted:
         site.application.start()
     site.machines.run("node1", "systemctl stop redis")
@@ -207,16 +220,65 @@ def change_the_passwords(site: Installation) -> None:
         assert "WRONGPASS" in site.attempt(old_login)[1]
 
 
-def renew_the_certificates(site: Installation) -> None:
-    before = run_ids(site)
-    assert OLD_SETTINGS not in install_new_bundles(site)
+def wait_until_certificates_are_served(site: Installation) -> None:
     for node in NODES:
         for port in (7000, 8379):
             served = f"openssl s_client -connect {node}:{port} 2>/dev/null | openssl x509"
             new = f"tar -xOf {FOLDER}/{node}.tar node.pem | openssl x509"
             site.run(f"until cmp <({new}) <({served}); do sleep 1; done")
+
+
+def renew_the_certificates(site: Installation) -> None:
+    before = run_ids(site)
+    assert OLD_SETTINGS not in install_new_bundles(site)
+    wait_until_certificates_are_served(site)
     transfer_leadership(site)
     assert run_ids(site) == before
+
+
+def rebuild_the_folder(site: Installation) -> None:
+    """Each change of the leader opens new connections, which fail unless their side trusts the certificate."""
+    copy, choose_passwords, rebuild, trust, renew = blocks_of(
+        "repair.md", "The folder of `ironkv init` is lost"
+    )
+
+    def certificates() -> set[str]:
+        return {site.machines.run(node, "cat /etc/ironkv/node.pem") for node in NODES}
+
+    old = certificates()
+    site.machines.run(ADMIN, f"{copy}mv {FOLDER}/app.secret copy/\nrm -r {FOLDER}")
+    printed = site.machines.run(ADMIN, choose_passwords + rebuild)
+    commands = [line for line in printed.splitlines() if "ACL SETUSER" in line]
+    assert len(commands) == 4  # two each for the lost passwords of backup and monitor
+    assert "keeps its old certificate" in site.run(trust)
+    assert certificates() == old
+    set_up_prometheus(site)
+    transfer_leadership(site)
+    site.run(renew)
+    assert certificates().isdisjoint(old)
+    wait_until_certificates_are_served(site)
+    transfer_leadership(site)
+    site.run("\n".join(commands))
+    assert password_findings(site).startswith("✓")
+
+
+def connect_from_a_container(site: Installation) -> None:
+    """Network namespaces on two bridges stand in for the containers of Docker and of Docker Compose."""
+    (commands,) = blocks_of("proxy.md", "For Docker containers")
+    ports = site.proxy_port, site.proxy_port + 1
+    for bridge, network in (("docker0", "172.17.0"), ("br-shop", "172.18.0")):
+        site.machines.run(APP, CONTAINER.format(bridge=bridge, network=network))
+    site.application.stop()
+    site.machines.run(APP, filled(commands, {"6379:6380": f"{ports[0]}:{ports[1]}"}))
+    site.application.start()
+    site.machines.run(SPARE, f"ip route add 172.17.0.1 via 10.0.0.{MACHINES.index(APP) + 1}")
+    for port in ports:
+        ping = f"{REDIS_CLI} -h 172.17.0.1 -p {port} PING"
+        for container in ("docker0", "br-shop"):
+            assert "NOAUTH" in site.machines.run(APP, f"ip netns exec {container} {ping}")
+        assert site.machines.attempt(SPARE, f"timeout 3 {ping}") == (124, "")
+    site.machines.run(APP, "iptables -F")
+    assert "NOAUTH" in site.machines.run(SPARE, ping)  # only the rules have kept the neighbor out
 
 
 def change_maxmemory(site: Installation) -> None:
@@ -317,6 +379,29 @@ def restore_as_a_new_cluster(site: Installation) -> None:
     restore_last_night(site, lambda: site.run("".join(blocks_of("backup.md", "Restore a backup"))))
 
 
+def restore_on_new_machines(site: Installation) -> None:
+    """Lose all machines but the application's, which keeps trying to write during the whole restore."""
+    _, *steps, start = (
+        block.replace("shop2", "shop4") for block in blocks_of("backup.md", "Restore a backup")
+    )
+    application = site.application
+    site.run(f"{BACKUP_JOB}\ncp $(ls /var/backups/ironkv/*.backup | tail -n 1) monday.backup\nrm -rf new")
+    application.wait_for_orders()
+    for node in NODES:
+        site.machines.replace(node)
+    for node in NODES:
+        site.install_on(node)
+    before = application.outcomes()
+    application.may_fail = len(before) + 1
+    site.run("".join(steps))
+    assert application.outcomes() == before
+    site.run(start)
+    application.wait_for_orders()
+    last_restored = max(order for order in site.stored_orders() if order <= len(before))
+    application.lost = {*application.lost, *range(last_restored + 1, len(before) + 1)}
+    set_up_prometheus(site)
+
+
 def recover_from_one_machine(site: Installation) -> None:
     recover, start_and_add = blocks_of("repair.md", "When a majority is lost for good")
     site.application.stop()
@@ -352,12 +437,15 @@ WEEK: dict[Callable[[Installation], None], tuple[str, ...]] = {
     migrate_from_redis: (),
     change_the_passwords: (),
     renew_the_certificates: (),
+    rebuild_the_folder: (),
+    connect_from_a_container: (),
     change_maxmemory: (),
     replace_a_machine: NODE_IS_DOWN,
     add_and_remove_a_machine: (),
     undo_a_flush: NODE_IS_DOWN,
     restore_into_the_running_cluster: (),
     restore_as_a_new_cluster: (*NODE_IS_DOWN, "IronKVClusterUnreachable"),
+    restore_on_new_machines: (*NODE_IS_DOWN, "IronKVClusterUnreachable"),
     recover_from_one_machine: (*NODE_IS_DOWN, "IronKVClusterUnreachable"),
     restart_all_nodes: NODE_IS_DOWN,
 }
@@ -368,7 +456,7 @@ WEEK: dict[Callable[[Installation], None], tuple[str, ...]] = {
 def site(request: pytest.FixtureRequest) -> Iterator[Installation]:
     OPENSSL.require()
     # The stand-in for ssh cannot leave a container, so the operator's machine is never booted.
-    booted = [*NODES] if request.param == "systemd" else []
+    booted = [*NODES, APP] if request.param == "systemd" else []
     # The usual temporary folder may be in memory, of which the doctor rightly warns.
     with (
         tempfile.TemporaryDirectory(dir="/var/tmp") as folder,
@@ -380,7 +468,7 @@ def site(request: pytest.FixtureRequest) -> Iterator[Installation]:
         else:
             link_to_checkout(running, prefix)
         yield Installation(running, prefix)
-        for name in NODES:  # pytest shows the logs if the test has failed
+        for name in (*NODES, APP):  # pytest shows the logs if the test has failed
             logs = "journalctl -n 60 -u 'ironkv*'" if name in booted else "tail -n 60 /run/ironkv*.log"
             print(f"== {name}\n{running.attempt(name, logs)[1]}", file=sys.stderr)
 
