@@ -237,7 +237,7 @@ def renew_the_certificates(site: Installation) -> None:
 
 
 def rebuild_the_folder(site: Installation) -> None:
-    """Each change of the leader opens new connections, which fail unless their side trusts the certificate."""
+    """Each change of the leader opens new connections, which fail unless the certificate is trusted."""
     copy, choose_passwords, rebuild, trust, renew = blocks_of(
         "repair.md", "The folder of `ironkv init` is lost"
     )

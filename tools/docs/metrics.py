@@ -47,7 +47,7 @@ class EveryFigure(Mapping[str, "EveryFigure"]):
     def __sub__(self, _: object) -> float:
         return 0.0
 
-    __truediv__ = __sub__
+    __truediv__ = __radd__ = __sub__
 
 
 def text() -> str:

@@ -76,7 +76,8 @@ def _given_passwords(copy: Path) -> dict[str, str]:
         raise Refused(
             "a machine has only the hashes of some passwords, so write them into "
             f"{', '.join(map(str, missing))}. If one is lost, choose a new one, as in "
-            f"`openssl rand -hex 32 > {missing[-1]}`. `ironkv init` then prints how to give it to the cluster",
+            f"`openssl rand -hex 32 > {missing[-1]}`. `ironkv init` then prints how to give it to the "
+            "cluster",
             exit_status.NO_INPUT,
         )
     return {user: read_secret(file) for user, file in files.items()}
