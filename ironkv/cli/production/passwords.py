@@ -105,7 +105,7 @@ def judge(folder: Path, access: Access) -> Iterator[Finding]:
         if not isinstance(reply, list):
             continue  # the operator has deleted this user
         fields = dict(zip(reply[::2], reply[1::2], strict=True))
-        if b"off" not in fields[b"flags"]:
+        if "off" not in fields[b"flags"]:
             found += _differences(folder, user, {each.decode() for each in fields[b"passwords"]})
     yield from found or [fine("passwords", f"the cluster accepts only those in {folder}")]
 
