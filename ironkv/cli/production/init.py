@@ -403,7 +403,8 @@ def _write(folder: Path, files: Mapping[str, bytes]) -> None:
         file = folder / name
         mode = _mode_of(name, content)
         if file.exists() and file.read_bytes() == content:
-            file.chmod(mode)
+            if not file.is_symlink():  # the operator's own ca.pem may be another program's file
+                file.chmod(mode)
             continue
         file.parent.mkdir(mode=0o700, exist_ok=True)
         with replacing(file) as out:

@@ -445,7 +445,7 @@ def _changes(files: list[_WantedFile], pids: dict[str, str]) -> Iterator[_Planne
     for service, pid in pids.items():
         if not pid:
             yield _PlannedChange(f"start {service}", partial(_start, service))
-    yield _PlannedChange(f"write {STARTED}", STARTED.touch)
+    yield _PlannedChange(f"write {STARTED}", partial(_install, _WantedFile(STARTED, b"", 0o644), ""))
 
 
 def _content_of(path: Path) -> bytes | None:

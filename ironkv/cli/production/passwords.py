@@ -18,7 +18,7 @@ import shlex
 import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import ErrorReply
@@ -100,11 +100,11 @@ def judge(folder: Path, access: Access) -> Iterator[Finding]:
         replies = client.pipeline([["ACL", "GETUSER", user] for user in ALL_USERS])
     if any(isinstance(reply, ErrorReply) for reply in replies):
         return
-    found = []
+    found: list[Finding] = []
     for user, reply in zip(ALL_USERS, replies, strict=True):
         if not isinstance(reply, list):
             continue  # the operator has deleted this user
-        fields = dict(zip(reply[::2], reply[1::2], strict=True))
+        fields: dict[object, Any] = dict(zip(reply[::2], reply[1::2], strict=True))
         if "off" not in fields[b"flags"]:
             found += _differences(folder, user, {each.decode() for each in fields[b"passwords"]})
     yield from found or [fine("passwords", f"the cluster accepts only those in {folder}")]
