@@ -101,7 +101,7 @@ def test_named_modules_exist() -> None:
         f"{file.relative_to(ROOT)}: {name}"
         for file, name in quoted_names()
         if re.fullmatch(rf"(ironkv\.)?({PACKAGES})(\.\w+)+", name)
-        and not name.endswith(".py")
+        and not name.endswith((".py", ".tar", ".env", ".secret", ".secret.old"))
         and f"`{name}`" not in settings
         and not is_defined(name.removeprefix("ironkv."))
     ]

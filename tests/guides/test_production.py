@@ -271,14 +271,14 @@ def connect_from_a_container(site: Installation) -> None:
     site.application.stop()
     site.machines.run(APP, filled(commands, {"6379:6380": f"{ports[0]}:{ports[1]}"}))
     site.application.start()
-    site.machines.run(SPARE, f"ip route add 172.17.0.1 via 10.0.0.{MACHINES.index(APP) + 1}")
+    site.machines.run("node3", f"ip route add 172.17.0.1 via 10.0.0.{MACHINES.index(APP) + 1}")
     for port in ports:
         ping = f"{REDIS_CLI} -h 172.17.0.1 -p {port} PING"
         for container in ("docker0", "br-shop"):
             assert "NOAUTH" in site.machines.run(APP, f"ip netns exec {container} {ping}")
-        assert site.machines.attempt(SPARE, f"timeout 3 {ping}") == (124, "")
+        assert site.machines.attempt("node3", f"timeout 3 {ping}") == (124, "")
     site.machines.run(APP, "iptables -F")
-    assert "NOAUTH" in site.machines.run(SPARE, ping)  # only the rules have kept the neighbor out
+    assert "NOAUTH" in site.machines.run("node3", ping)  # only the rules have kept the neighbor out
 
 
 def change_maxmemory(site: Installation) -> None:
