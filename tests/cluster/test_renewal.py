@@ -59,6 +59,7 @@ def test_node_serves_a_renewed_certificate_and_reports_its_expiry(tmp_path: Path
             assert ssl.cert_time_to_seconds(str((client.socket.getpeercert() or {})["notAfter"])) == expiry
             for values in (OLD, NEW):
                 client.authenticate(values["SERVER_REQUIREPASS"])
+                assert get(node, "/status", values["HTTP_TOKEN"], None)
                 page = get(node, "/metrics", values["HTTP_TOKEN"], None)
                 (line,) = (
                     each for each in page.splitlines() if 'timestamp_seconds{type="certificate"' in each

@@ -144,6 +144,10 @@ def test_host_name_may_have_only_an_ipv6_address(network: Machines) -> None:
     scrape = "import ssl, sys, urllib.request as r; r.urlopen(sys.argv[1], context=ssl.SSLContext())"
     for host in ("six", "10.0.0.1"):
         network.run("node1", f"/usr/bin/python3 -c '{scrape}' https://{host}:8379/metrics")
+    wrong_token = scrape.replace("sys.argv[1]", 'r.Request(sys.argv[1], None, {"Authorization": "wrong"})')
+    network.attempt("node1", f"/usr/bin/python3 -c '{wrong_token}' https://10.0.0.1:8379/status")
+    audited = "grep -q console:10.0.0.1 /var/lib/ironkv/six/audit.log"
+    network.run("node1", f"timeout 60 sh -c 'until {audited}; do sleep 1; done'")
 
 
 def test_bundle_from_an_outdated_copy_of_the_folder_is_refused(network: Machines) -> None:

@@ -49,7 +49,7 @@ def auth_middleware(settings: HttpSection, source: NodeApi) -> Middleware:
             given = request.headers.get("Authorization", "").encode("utf-8", "surrogateescape")
             if not any(hmac.compare_digest(given, each) for each in headers):
                 if given:
-                    source.note_wrong_token(f"console:{request.remote}")
+                    source.note_wrong_token(client_address(request))
                 raise web.HTTPUnauthorized(
                     text=NEEDS_TOKEN,
                     headers={"WWW-Authenticate": 'Bearer realm="ironkv"'},
@@ -67,6 +67,11 @@ def auth_middleware(settings: HttpSection, source: NodeApi) -> Middleware:
         return await handler(request)
 
     return check
+
+
+def client_address(request: web.Request) -> str:
+    """Return the sender as the audit log shows it. A socket for `::` reports IPv4 senders in IPv6 form."""
+    return f"console:{str(request.remote).removeprefix('::ffff:')}"
 
 
 def _reject_unless_open(source: NodeApi) -> None:

@@ -20,6 +20,7 @@ from msgspec import Meta, Struct, to_builtins
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.admin.client.outcomes import is_redirect
 from ironkv.node.http import command_line
+from ironkv.node.http.auth import client_address
 from ironkv.node.http.json_api import DatabaseIndex, body_of, json_response
 from ironkv.node.http.replies import Decoded, decode
 
@@ -71,7 +72,7 @@ class CommandRunner:
         return json_response({"reply": wire})
 
     async def _run_here(self, call: Call, request: web.Request) -> tuple[bytes, int]:
-        client = f"console:{request.remote}"
+        client = client_address(request)
         running = await self._ask(lambda: self._source.run_command(list(call.words), call.db, client))
         try:
             wire, database = await asyncio.wait_for(asyncio.wrap_future(running), TIMEOUT_S)

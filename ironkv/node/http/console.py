@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
 
-from ironkv.node.http.auth import TABS
+from ironkv.node.http.auth import TABS, client_address
 from ironkv.node.http.command_runner import CommandRunner
 from ironkv.node.http.data_routes import DataRoutes
 from ironkv.node.http.history import INTERVAL_S, History
@@ -187,7 +187,7 @@ class Console:
         words = [request.query.get(name, "").strip() for name in CHANGES[change]]
         if not all(words):
             raise web.HTTPBadRequest(text=f"this needs {', '.join(CHANGES[change])}\n")
-        client = f"console:{request.remote}"
+        client = client_address(request)
         under_way = await self._ask(lambda: self._source.change_members([change, *words], client))
         try:
             refused = await asyncio.wait_for(asyncio.wrap_future(under_way), CHANGE_TIMEOUT_S)
