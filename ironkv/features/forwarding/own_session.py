@@ -38,19 +38,25 @@ class OwnSession:
         self._last_number = 0
         self._asked: tuple[str, int] | None = None
         """Leader and term that were asked for a session, until the answer arrives."""
+        self._asked_in_vain: tuple[str, int] | None = None
+        """Leader and term whose answer was lost with the link, until any answer arrives."""
         self._without_until_ms = 0.0
         group.events.peer_lost.subscribe(self._on_peer_lost)
 
     def is_opening_at(self, leader: str) -> bool:
-        """Return whether this leader has been asked for a session, and has not answered yet."""
-        return self._asked == (leader, self._group.driver.core.term)
+        """Return whether this leader has been asked for a session for the first time, and has not answered.
+
+        The leader may just be slow then. A repeated request does not count: behind a wrong MTU, each new link
+        breaks before the answer, and the waiting writes must get an error.
+        """
+        return self._asked == (leader, self._group.driver.core.term) != self._asked_in_vain
 
     def is_ready(self, leader: str) -> bool:
         """Return whether a request group that writes may be sent now. If not, request a session."""
         group = self._group
         if self._id or group.scheduler.monotonic_ms() < self._without_until_ms:
             return True
-        if not self.is_opening_at(leader):
+        if self._asked != (leader, group.driver.core.term):
             self._asked = leader, group.driver.core.term
             group.channel.send(leader, [messages.OPEN, 0])
         return False
@@ -62,6 +68,7 @@ class OwnSession:
         node that was asked is not the leader.
         """
         self._asked = None
+        self._asked_in_vain = None
         if session == b"":
             self._without_until_ms = self._group.scheduler.monotonic_ms() + WITHOUT_MS
         elif session is not None and not self._id:  # two leaders may have answered, and the first one counts
@@ -69,7 +76,9 @@ class OwnSession:
 
     def _on_peer_lost(self, peer: str) -> None:
         """Allow a new OPEN, because the last OPEN or the answer may have been lost with the link."""
-        self._asked = None
+        if self._asked is not None and self._asked[0] == peer:
+            self._asked_in_vain = self._asked
+            self._asked = None
 
     def take_ticket(self) -> Ticket | None:
         """Return the ticket for a new request group, in a free lane. Return None without a session."""

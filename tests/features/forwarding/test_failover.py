@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -374,6 +375,21 @@ def test_outcome_is_unknown_after_the_failover_timeout(cluster: Cluster) -> None
         f"-{LINK_LOST}",
         "-CLUSTERDOWN the leader was lost before it answered this read: retry it",
     ]
+
+
+def test_a_write_fails_if_each_link_breaks_before_the_session_is_open(make_cluster: Maker) -> None:
+    """Behind a wrong MTU, the leader's answer is stuck behind a large entry until the link is replaced."""
+    cluster = make_cluster(on_follower_write="forward").boot()
+    cluster.elect("node1")
+    follower = cluster.nodes["node2"]
+    client = follower.confirmed_client()
+    follower.group.channel.send = Mock()  # type: ignore[method-assign]
+    client.send("INCR n")
+    for _ in range(4):
+        cluster.advance(4_000)
+        follower.peer_events.on_disconnect("node1")
+        follower.peer_events.on_connect("node1")
+    assert client.take()[0].startswith("-CLUSTERDOWN the leader is node1")
 
 
 def test_ended_session_never_repeats_a_write(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
