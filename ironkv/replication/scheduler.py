@@ -40,7 +40,7 @@ class Scheduler:
         self._script_thread: IoThread
         """Thread for long scripts. It always exists, because a new one cannot always be started."""
         self._closed = False
-        self.internal_errors = InternalErrors()
+        self.internal_errors = InternalErrors(lambda: clock.boot_s())
 
     def start(self) -> None:
         """Use the running event loop."""

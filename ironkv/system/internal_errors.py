@@ -19,8 +19,6 @@ from functools import partial
 from types import FrameType
 from typing import Any, Final
 
-from ironkv.system import clock
-
 log = logging.getLogger(__name__)
 
 LOG_EVERY_S: Final = 10.0
@@ -35,7 +33,9 @@ Report = Callable[[object, Exception], None]
 class InternalErrors:
     """The internal errors of one process."""
 
-    def __init__(self) -> None:
+    def __init__(self, now_s: Callable[[], float]) -> None:
+        """`now_s` returns the monotonic time in seconds."""
+        self._now_s = now_s
         self.count = 0
         """Number of errors since the start of the process."""
         self.first = ""
@@ -50,7 +50,7 @@ class InternalErrors:
         name = _plain(_name_of(work, error))
         self.count += 1
         self.first = self.first or f"{name} ({_plain(type(error).__name__)})"
-        now_s = clock.boot_s()
+        now_s = self._now_s()
         if name not in self._logged_at_s or now_s - self._logged_at_s[name] >= LOG_EVERY_S:
             self._logged_at_s[name] = now_s
             log.error(

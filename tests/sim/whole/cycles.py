@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import gc
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from types import FrameType, FunctionType
 
 from tests.sim.checks import Violation
@@ -23,7 +23,9 @@ OTHERS = ("tests.", "unittest.", "ironkv.proxy.")
 class Cycles:
     """The check of one run. It does nothing outside of `watching`."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_excused: Callable[[], bool] = lambda: False) -> None:
+        """`is_excused` returns whether a node waits for a restart after an exception, and so may leak."""
+        self._is_excused = is_excused
         self._is_watching = False
         self._found: set[str] = set()
 
@@ -52,7 +54,8 @@ class Cycles:
         Call this before a process ends. Its objects become garbage then, and are no leak.
         """
         if self._is_watching:
-            names = map(_name, _in_cycles(_garbage()))
+            garbage = _garbage()
+            names = map(_name, [] if self._is_excused() else _in_cycles(garbage))
             self._found.update(name for name in names if name.startswith("ironkv."))
             gc.freeze()
 

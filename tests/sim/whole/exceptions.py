@@ -3,9 +3,9 @@
 A marked request may get the error, and has then not happened, which the check of the history verifies. No
 other request may notice anything.
 
-After an exception in a timer or a periodic job, the node must exit with status 75 or ask for a restart
-(docs/decisions/0026-faults-of-a-node.md). An operator restarts that node, sometimes only at the end of the
-storm. Until then, any part of the node may hang, but no reply may be wrong. Afterwards, all checks apply.
+After an exception in a timer or a periodic job, a node must exit with status 75 or ask for a restart, and the
+proxy must ask (docs/decisions/0026-faults-of-a-node.md). An operator restarts that process, at the end of the
+storm at the latest. Until then, any part of it may hang, but no reply may be wrong.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from tests.sim.whole import seeds
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
     from tests.sim.whole.computer import Computer, Process
+    from tests.sim.whole.proxies import Proxies
 
 REPLIES: Final = tuple(str(reply_for(kind())) for kind in (Planted, PlantedMemoryError))
 MEAN_CALLS: Final = 6
@@ -56,6 +57,11 @@ class Exceptions:
         self._spares_timers = cluster.seed in seeds.WITHOUT_FAILING_TIMERS
         self._background_share = 0.0 if self._spares_timers else chance.choice((0.0, 0.0, 0.03, 0.2))
         """Chance that the first run of some background work meets a countdown. The n-th run has 1/n of it."""
+        self._hits_proxy = (
+            cluster.seed not in seeds.WITHOUT_FAILING_PROXY
+            and cluster.knobs.chance("failing proxy").random() < 0.5
+        )
+        """Whether the proxy's timers fail, too. Its clients then accept closed connections."""
         self._runs = Counter[object]()
 
     def applied(self) -> AbstractContextManager[None]:
@@ -98,17 +104,29 @@ class Exceptions:
         if process is None or not self._is_hit(work):
             work(*args)
             return
+        self._run_with_countdown(partial(work, *args), partial(self._note_failure, process))
+
+    def run_in_proxy(self, proxies: Proxies, work: Callable[[], None]) -> None:
+        """Run the work of a timer of the proxy, perhaps with an exception."""
+        if not (self._hits_proxy and self._is_hit(work)):
+            work()
+            return
+        try:
+            self._run_with_countdown(work, partial(self._note_failure_of_proxy, proxies))
+        except Planted as error:  # a real event loop passes it on like this
+            proxies.proxy.internal_errors.add(None, error)
+
+    def _run_with_countdown(self, work: Callable[[], object], on_failure: Callable[[str], None]) -> None:
+        """Run `work`. If the exception is raised, call `on_failure` with a description."""
         kind = self._chance.choice((Planted, PlantedMemoryError))
         countdown = BackgroundCountdown(int(self._chance.expovariate(1 / MEAN_CALLS)), kind("planted"))
         countdown.start(sys._getframe())
         try:
-            work(*args)
+            work()
         finally:
             sys.setprofile(None)
             if countdown.raised_in:
-                self._cluster.tell(f"{computer.name} gets a {kind.__name__} in {countdown.raised_in}")
-                self._cluster.world.after(0, partial(self._attend, process, countdown.raised_in, kind))
-                process.may_hang = True
+                on_failure(f"a {kind.__name__} in {countdown.raised_in}")
 
     def _is_hit(self, work: object) -> bool:
         """Draw whether this run meets a countdown. Rare work must get its share beside the frequent."""
@@ -121,16 +139,24 @@ class Exceptions:
         self._runs[name] += 1
         return self._chance.random() < self._background_share / self._runs[name]
 
-    def _attend(self, process: Process, place: str, kind: type[Planted]) -> None:
-        """Check that a node which has survived an exception asks for a restart, and plan that restart."""
+    def _note_failure(self, process: Process, failure: str) -> None:
         computer = process.computer
-        if computer.process is not process:
-            return
-        must(
-            bool(process.scheduler.internal_errors.first),
-            f"{computer.name} hides a {kind.__name__} in {place}",
-        )
-        computer.later(self._chance.expovariate(1 / RESTART_MS), process.stop)
+        self._cluster.tell(f"{computer.name} gets {failure}")
+        process.may_hang = True
+
+        def attend() -> None:
+            must(bool(process.scheduler.internal_errors.first), f"{computer.name} hides {failure}")
+            computer.later(self._chance.expovariate(1 / RESTART_MS), process.stop)
+
+        computer.later(0, attend)  # a node that exits for the exception does not run this
+
+    def _note_failure_of_proxy(self, proxies: Proxies, failure: str) -> None:
+        cluster = self._cluster
+        cluster.tell(f"the proxy gets {failure}")
+        proxies.has_failed = True
+        proxy = proxies.proxy
+        cluster.world.after(0, lambda: must(bool(proxy.internal_errors.first), f"the proxy hides {failure}"))
+        cluster.world.after(self._chance.expovariate(1 / RESTART_MS), proxies.restart_if_needed)
 
     def check_exit(self, computer: Computer, fault: FatalError) -> bool:
         """Return whether a node exits for a planted exception. If so, its supervisor must restart it."""

@@ -83,3 +83,5 @@ WITHOUT_PUBLISHING_TRANSACTIONS: Final = frozenset(FAILED[: FAILED.index(30185) 
 """Seeds that failed before the publisher sent transactions, and before nodes kept their last messages."""
 WITHOUT_FAILING_TIMERS: Final = frozenset(FAILED[: FAILED.index(60289) + 1])
 """Seeds that failed before timers raised exceptions, and before a full node could have slow disks."""
+WITHOUT_FAILING_PROXY: Final = frozenset(FAILED[: FAILED.index(509) + 1])
+"""Seeds that failed before the timers of the proxy raised exceptions."""
