@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final
@@ -27,11 +27,6 @@ SENTINEL_PORT: Final = 26379
 SERVICE: Final = "bench"
 PATIENCE_S: Final = 120.0
 REDIS_SETTINGS: Final = ("appendonly yes", "appendfsync always", 'save ""', "repl-diskless-sync-delay 0")
-SENTINEL_SETTINGS: Final = (
-    f"sentinel down-after-milliseconds {SERVICE} 1000",
-    f"sentinel failover-timeout {SERVICE} 3000",
-)
-"""With the defaults, a failover begins after 30 s, and is tried again 6 minutes after a split vote."""
 
 
 class Server:
@@ -74,12 +69,38 @@ class Deployment:
         }
         self.servers: list[Server]
         """The server of each host."""
-        self.connect: Callable[[], redis.Redis]
-        """Returns a new client of the primary."""
+        self._processes: list[list[Server]] = [[] for _ in range(HOSTS)]
+        self.proxy_port = 0
+        """The port of IronKV's proxy on the clients' loopback interface. 0 for Redis."""
+        # A Sentinel that is cut off together with the primary goes on naming that primary. So the clients ask
+        # that Sentinel last, which is the best case for Redis.
+        self.sentinels = [(address, SENTINEL_PORT) for address in reversed(network.addresses)]
         if setup.is_ironkv:
             self._start_ironkv()
         else:
-            self._start_redis(setup.redis_settings)
+            self._start_redis(setup)
+
+    def connect(self, db: int = 0) -> redis.Redis:
+        """Return a new client of the primary."""
+        if self.proxy_port:
+            return redis.Redis("127.0.0.1", self.proxy_port, db, **self._options)
+        # Without `sentinel_kwargs`, redis-py would retry a Sentinel whose machine is dead for many seconds.
+        options = {"sentinel_kwargs": self._options, **self._options}
+        client: redis.Redis = redis.Sentinel(self.sentinels, **options).master_for(SERVICE, db=db)  # type: ignore[no-untyped-call]
+        return client
+
+    def cut_off(self, host: int) -> None:
+        """Drop all packets between a host and the other two, until `network.heal`. Clients still reach it."""
+        for other in set(range(HOSTS)) - {host}:
+            self.network.cut(host, other)
+            self.network.cut(other, host)
+
+    def destroy(self, host: int) -> None:
+        """Remove a host for good, with its server and its Sentinel."""
+        # The host falls silent first, so that no other host learns that the connections have closed.
+        self.network.unplug(host)
+        for process in self._processes[host]:
+            process.kill()
 
     def wait_for_primary(self) -> int:
         """Wait until one server is the primary and both others follow it, and return the primary's host."""
@@ -100,6 +121,7 @@ class Deployment:
         (directory / file).write_text("\n".join(lines) + "\n")
         server = Server([*self.network.inside(host), *command, str(directory / file)], directory)
         self._running.callback(server.kill)
+        self._processes[host].append(server)
         return server
 
     def _start_ironkv(self) -> None:
@@ -120,29 +142,28 @@ class Deployment:
             self.servers.append(self._start("node", host, command, "node.toml", lines))
         self.wait_for_primary()
         nodes = [(address, PORT) for address in addresses]
-        port = self._running.enter_context(running_proxy(nodes, self._directory / "proxy.log"))
-        self.connect = lambda: redis.Redis("127.0.0.1", port, **self._options)
+        self.proxy_port = self._running.enter_context(running_proxy(nodes, self._directory / "proxy.log"))
 
-    def _start_redis(self, settings: Sequence[str]) -> None:
+    def _start_redis(self, setup: Setup) -> None:
         addresses = self.network.addresses
         self.servers = []
         for host in range(HOSTS):
-            lines = [f"port {PORT}", "protected-mode no", *REDIS_SETTINGS, *settings]
+            lines = [f"port {PORT}", "protected-mode no", *REDIS_SETTINGS, *setup.redis_settings]
             if host > 0:
                 lines.append(f"replicaof {addresses[0]} {PORT}")
             self.servers.append(self._start("redis", host, [server_program()], "redis.conf", lines))
         self.wait_for_primary()
-        lines = [f"port {SENTINEL_PORT}", f"sentinel monitor {SERVICE} {addresses[0]} {PORT} 2"]
+        lines = [
+            f"port {SENTINEL_PORT}",
+            f"sentinel monitor {SERVICE} {addresses[0]} {PORT} 2",
+            f"sentinel down-after-milliseconds {SERVICE} {setup.down_after_ms}",
+            # With the default, a failover is only tried again 6 minutes after a split vote.
+            f"sentinel failover-timeout {SERVICE} {3 * setup.down_after_ms}",
+        ]
         command = [str(Path(server_program()).with_name("redis-sentinel"))]
         for host in range(HOSTS):
-            self._start("sentinel", host, command, "sentinel.conf", [*lines, *SENTINEL_SETTINGS])
+            self._start("sentinel", host, command, "sentinel.conf", lines)
         wait_for(lambda: all(map(_knows_all_hosts, addresses)), "the Sentinels have met", PATIENCE_S)
-        # A Sentinel that is cut off together with the primary goes on naming that primary. So the clients ask
-        # that Sentinel last, which is the best case for Redis.
-        sentinels = [(address, SENTINEL_PORT) for address in reversed(addresses)]
-        # Without `sentinel_kwargs`, redis-py would retry a Sentinel whose machine is dead for many seconds.
-        options = {"sentinel_kwargs": self._options, **self._options}
-        self.connect = lambda: redis.Sentinel(sentinels, **options).master_for(SERVICE)  # type: ignore[no-untyped-call]
 
 
 def _replication(address: str) -> dict[str, str]:

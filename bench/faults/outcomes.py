@@ -27,6 +27,8 @@ class Setup(NamedTuple):
     """Time after which a writer gives up on a reply, and sends the write again."""
     redis_settings: tuple[str, ...] = ()
     waits_for_replica: bool = False
+    down_after_ms: int = 1000
+    """Silence after which Sentinel replaces a primary. Redis's default is 30 s."""
 
 
 REDIS: Final = Setup("Redis", is_ironkv=False, timeout_s=1)

@@ -116,9 +116,7 @@ def _inflicted(fault: Fault, deployment: Deployment) -> Iterator[None]:
                 server.start()
             yield
         case Fault.CUT:
-            for other in set(range(HOSTS)) - {host}:
-                deployment.network.cut(host, other)
-                deployment.network.cut(other, host)
+            deployment.cut_off(host)
             yield
             deployment.network.heal()
 

@@ -100,6 +100,10 @@ class Network:
     def disconnect(self, sender: int) -> None:
         self._rule(sender, "-A", "-o", "eth0")
 
+    def unplug(self, host: int) -> None:
+        """Take a host's link down for good. Unlike after `disconnect`, the host does not even answer ARP."""
+        self._ip(self.hosts[host], "link set eth0 down")
+
     def cut_from_clients(self, sender: int) -> None:
         self._rule(sender, "-A", "-d", BRIDGE)
 
@@ -159,6 +163,19 @@ class Network:
             yield
         finally:
             _run(*iptables, "-F", "INPUT")
+
+    def forget_connections_to(self, ports: Iterable[int]) -> None:
+        """Drop all packets of the open connections to these TCP ports inside the hub, but allow new ones.
+
+        The connections are told apart by the client's port: Linux has chosen it below 61000 so far, and
+        chooses it above from now on. So this works only once in a network.
+        """
+        hub = (self._ip_path, "netns", "exec", self.hub)
+        _run(*hub, "sh", "-c", "echo 61000 65535 > /proc/sys/net/ipv4/ip_local_port_range")
+        listed = ",".join(map(str, ports))
+        for server, client in (("--sports", "--dport"), ("--dports", "--sport")):
+            rule = f"-A INPUT -p tcp {client} 0:60999 -m multiport {server} {listed} -j DROP"
+            _run(*hub, self._iptables_path, *rule.split())
 
     @contextlib.contextmanager
     def throttling_ports(self, ports: Iterable[int], mbit: int) -> Iterator[None]:
