@@ -154,6 +154,18 @@ def _cut_off_proxy(store: IronKV, seconds: float) -> Iterator[None]:
     return _cut_off(store, [node.port for node in store.cluster.nodes], seconds)
 
 
+def _lose_machine_of_proxy(store: IronKV, seconds: float) -> Iterator[None]:
+    """Let the proxy vanish without closing a connection. Another takes its address, as in Kubernetes."""
+    assert store.network is not None
+    store.proxy.pause()
+    ports = [store.port, store.fail_fast_port, *(node.port for node in store.cluster.nodes)]
+    store.network.forget_connections_to(ports)
+    store.proxy.kill()
+    store.proxy.start()
+    yield
+    time.sleep(seconds)
+
+
 # -- Redis
 
 
@@ -189,6 +201,13 @@ def _cut_off_redis(store: Redis, seconds: float) -> Iterator[None]:
     return _cut_off(store, [store.port], seconds)
 
 
+def _forget_connections_to_redis(store: Redis, seconds: float) -> Iterator[None]:
+    assert store.network is not None
+    store.network.forget_connections_to([store.port])
+    yield
+    time.sleep(seconds)
+
+
 def _restart_frozen_redis(store: Redis, seconds: float) -> Iterator[None]:
     store.server.pause()
     yield
@@ -208,6 +227,7 @@ _LONG: Final = (45, 70)
 """Long enough for the slowest timers of the libraries, and for several retries of each request."""
 NO_FAULT: Final = "none"
 STALLING_FOLLOWER: Final = "stalling-follower"
+PROXY_GONE: Final = "proxy-gone"
 FAULTS: Final = {
     NO_FAULT: Fault("none", _nothing, "healthy", _nothing, _SHORT, stops_writes=False),
     "leader-killed": Fault(
@@ -238,5 +258,9 @@ FAULTS: Final = {
     "proxy-restarted": Fault(
         "the proxy is restarted in an outage", _restart_proxy_in_outage, "frozen, and restarted meanwhile",
         _restart_frozen_redis, (30, 70),
+    ),
+    PROXY_GONE: Fault(
+        "a remote proxy's machine dies", _lose_machine_of_proxy, "behind a load balancer whose machine dies",
+        _forget_connections_to_redis, (60, 70), stops_writes=False, needs_network=True,
     ),
 }  # fmt: skip

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
+import bisect
 import contextlib
 import math
-import os
 import re
-import signal
 import statistics
 import subprocess
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
@@ -21,15 +20,16 @@ from typing import Final, NamedTuple
 
 import redis
 
-from ironkv.testing import NeverHappened, free_ports, wait_for
-from tests.applications.running import Running
-from tests.applications.stores import Store
-from tests.applications.workloads import GUIDE, PLAIN, WORKLOADS, Order
+from ironkv.testing import NeverHappened, wait_for
+from tests.applications.running import Running, kill_with_children
+from tests.applications.workloads import PLAIN, Order, Workload
 
 IN_FLIGHT_S: Final = 3.0
 """Seconds from the start of a fault in which a request may still be accepted, and take effect later."""
 LAST_JOB_S: Final = 8.0
 """Seconds in which a worker finishes a job that is no longer in the store."""
+IDLE_S: Final = 20
+"""Seconds without a finished job after which a worker that has had its time to recover takes no more jobs."""
 LOGGED_ERROR: Final = re.compile(r"[\w.]*(Error|Exception)\b|error: |.*could not connect to Redis")
 """The last line of a Python traceback, the first line of an error in Node.js, or RQ's line for an error."""
 CHAINED_ERROR: Final = re.compile(r"During handling of the above|The above exception was")
@@ -69,28 +69,44 @@ class Counts(NamedTuple):
     repeated: int
     """Runs of jobs beyond their first."""
     reserved: int
-    """Jobs that the store still has as unfinished, although the worker has stopped taking any."""
+    """Jobs that a worker has taken from the queue, and that the store still has as unfinished."""
     exits: int
     hanging: int
     """Calls that never returned, except those that wait for the result of a job that has not run."""
     errors: int
     pause_s: float
-    """Longest time without a finished job."""
+    """Longest time without a finished job, from the last job before the fault."""
     in_flight: int
     """Jobs whose calls were open in the first `IN_FLIGHT_S` of the fault."""
     was_reached: bool
     """Whether the application made calls during the fault, none of which got through an outage."""
     plain_page_s: float | None = None
     """Median latency of the page without the store, from the tenth second of the fault to its end."""
+    hung: int = 0
+    """1 if the worker is alive, but has stopped taking the jobs that wait in its queue."""
+    failed: int = 0
+    """Calls that have raised an exception."""
+    call_s: float = 0.0
+    """Longest call since the fault began. A call that never returned counts for as long as it was watched."""
+
+
+class Access(NamedTuple):
+    """How one application reaches its database."""
+
+    url: str
+    environment: Mapping[str, str]
+    """The settings of the programs."""
+    client: redis.Redis
+    """The connection with which the jobs in the database are counted. `UnderLoad` closes it."""
 
 
 class UnderLoad(Running):
     """An application that gets single jobs until `begin_load`, and then calls at its workload's rate."""
 
-    def __init__(self, name: str, settings: str, store: Store, db: int, seed: int) -> None:
-        self._workload = workload = WORKLOADS[name]
-        self._client = redis.Redis(port=store.port, db=db, socket_timeout=60, protocol=2)
-        self._chance = Random(f"{seed} {name}")
+    def __init__(self, name: str, workload: Workload, access: Access, logs: Path, chance: Random) -> None:
+        self._workload = workload
+        self._client = access.client
+        self._chance = chance
         self._calls: dict[int, Call] = {}
         self._sending = threading.Lock()
         self._open_calls: set[int] = set()
@@ -98,19 +114,13 @@ class UnderLoad(Running):
         """Times at which a job was seen to finish."""
         self._exits = 0
         self._load = Period(math.inf, math.inf)
-        (site_port,) = free_ports(1)
-        environment = {
-            "JOB_S": str(workload.job_s),
-            "SENDERS": str(workload.senders),
-            "FAIL_FAST_URL": f"redis://127.0.0.1:{store.fail_fast_port}/{db}",
-            "SITE_PORT": str(site_port),
-            "GUNICORN_CMD_ARGS": f"--bind 127.0.0.1:{site_port}",
-            **(workload.guide if settings == GUIDE else {}),
-        }
-        url = f"redis://127.0.0.1:{store.port}/{db}"
-        self._worker_url = url + environment.get("WORKER_URL_OPTIONS", "")
+        self.is_supervised = False
+        """Whether a worker that exits is started again, as a supervisor does."""
+        self._restarting = threading.Lock()
+        environment = {"JOB_S": str(workload.job_s), "SENDERS": str(workload.senders), **access.environment}
+        self._worker_url = access.url + environment.get("WORKER_URL_OPTIONS", "")
         application = workload.application._replace(environment=environment)
-        super().__init__(f"{name}-{settings}", application, url, store.logs, 0, self._worker_url)
+        super().__init__(name, application, access.url, logs, 0, self._worker_url)
 
     def _start(self, words: Sequence[str], url: str, *, is_producer: bool) -> subprocess.Popen[bytes]:
         # In production, the store has its own machines. Here, dozens of busy processes would starve it.
@@ -123,7 +133,12 @@ class UnderLoad(Running):
 
     @property
     def is_working(self) -> bool:
-        """Whether a job has gone all the way. After `begin_load`, only the jobs since then count."""
+        """Whether a job has gone all the way. After `begin_load`, only the jobs since then count.
+
+        Raises NeverHappened if a process has exited, for example because a package is missing.
+        """
+        if self.is_broken:
+            raise NeverHappened("\n".join([f"{self.name} has exited:", *self.log_lines()[-15:]]))
         return bool(self._progress) and (
             self._load.began == math.inf or self.last_progress > self._load.began
         )
@@ -157,6 +172,8 @@ class UnderLoad(Running):
         next_call_at = 0.0
         done_bytes = 0
         while not self._over.wait(min(0.05, 0.5 / workload.calls_per_s)):
+            if self.is_supervised:
+                self._restart_exited_worker()
             now = time.monotonic()
             if (size := self._done.stat().st_size) > done_bytes:
                 done_bytes = size
@@ -201,16 +218,17 @@ class UnderLoad(Running):
                 if not word and not self._workload.fetch and call.order.kind != PLAIN:
                     self._progress.append(call.ended)
 
-    def restart_exited_worker(self) -> None:
-        """Count a worker that has exited, and start it again, as a supervisor does."""
+    def _restart_exited_worker(self) -> None:
         words = self._workload.application.worker
-        if words and self._processes[1].poll() is not None:
-            self._exits += 1
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(self._processes[1].pid, signal.SIGKILL)
-            self._processes[1] = self._start(words, self._worker_url, is_producer=False)
+        with self._restarting:
+            if words and not self._over.is_set() and self._processes[1].poll() is not None:
+                self._exits += 1
+                kill_with_children(self._processes[1])
+                self._processes[1] = self._start(words, self._worker_url, is_producer=False)
 
     def close(self) -> None:
+        with self._restarting:  # or else a new worker might start after the old one was killed
+            self._over.set()
         super().close()
         self._client.close()
 
@@ -239,14 +257,18 @@ class UnderLoad(Running):
         calls = [each for each in self._calls.values() if each.order.kind != PLAIN]
         lines = self.log_lines()
         exited = sum(each.poll() is not None for each in self._processes)
-        moments = [self._load.began, *(each for each in self._progress if each > self._load.began)]
-        moments.append(max(moments[-1], self._load.ended))
+        moments = self._progress[bisect.bisect(self._progress, fault.began) - 1 :]
+        now = time.monotonic()
+        queued = self._client.llen(self._workload.queue) if self._workload.queue else 0
+        is_hung = queued > 0 and now > self.last_progress + IDLE_S
+        moments.append(now if is_hung else max(moments[-1], self._load.ended))
         latencies = [
-            min(each.ended, time.monotonic()) - each.began
+            min(each.ended, now) - each.began
             for each in self._calls.values()
             if each.order.kind == PLAIN and fault.began + 10 < each.began < fault.ended
         ]
         in_flight = _open_during(calls, Period(fault.began, fault.began + IN_FLIGHT_S))
+        since_fault = _open_during(calls, Period(fault.began, now))
         # Calls end a moment before the harness sees that the store is back.
         core = Period(fault.began + 1, fault.ended - 2)
         got_through = any(
@@ -256,7 +278,7 @@ class UnderLoad(Running):
             accepted=len(accepted),
             lost=len(undone - unfinished),
             repeated=runs.total() - len(runs),
-            reserved=len(unfinished),
+            reserved=max(0, len(unfinished) - queued) if is_hung else len(unfinished),
             exits=self._exits + exited + _matches(CHILD_EXIT.search, lines),
             hanging=sum(each.is_open and undone.isdisjoint(each.jobs) for each in self._calls.values()),
             errors=_matches(LOGGED_ERROR.match, lines) - _matches(CHAINED_ERROR.match, lines),
@@ -264,6 +286,9 @@ class UnderLoad(Running):
             in_flight=sum(each.order.count for each in in_flight),
             was_reached=bool(_open_during(calls, fault)) and not (stops_writes and got_through),
             plain_page_s=statistics.median(latencies) if latencies else None,
+            hung=int(is_hung),
+            failed=sum(each.has_failed for each in calls),
+            call_s=max((min(each.ended, now) - each.began for each in since_fault), default=0),
         )
 
     def write_calls(self, path: Path, fault: Period) -> None:

@@ -2,75 +2,84 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from tests.applications.faults import FAULTS
 from tests.applications.load import Counts
-from tests.applications.trial import SLOW_WRITE_S
+from tests.applications.trial import SLOW_WRITE_S, Outcome
 from tests.applications.verdict import BYSTANDER, EXCUSES, HARMS, Row
 from tests.applications.workloads import DEFAULTS, GUIDE, WORKLOADS
 
 MARK: Final = "<!-- `python -m tests.applications.table --write` writes the rest of this page. -->\n"
-HEADINGS: Final = {GUIDE: "With the settings of the guides", DEFAULTS: "With the libraries' defaults"}
+HEADINGS: Final = {GUIDE: "guides' settings", DEFAULTS: "defaults"}
 
 
-def harms_of(counts: Counts) -> str:
-    """Return what went wrong, such as `2 lost, 1 exited`, or `0`."""
-    found = [f"{number} {words}" for harm, words in HARMS.items() if (number := getattr(counts, harm))]
-    return ", ".join(found) or "0"
+def harms_of(counts: Counts) -> list[str]:
+    """Return what went wrong, such as `2 jobs lost` and `1 worker exited`."""
+    return [harm.times(number) for field, harm in HARMS.items() if (number := getattr(counts, field))]
 
 
 def disturbance_of(counts: Counts) -> str:
-    """Return the errors and the longest pause, such as `12, 47 s`."""
-    return f"{counts.errors}, {counts.pause_s:.{int(counts.pause_s < 10)}f} s"
+    """Return the errors, if any, and the longest pause, such as `12 errors, 47 s pause`."""
+    errors = {0: "", 1: "1 error, "}.get(counts.errors, f"{counts.errors:,} errors, ")
+    return f"{errors}{'over ' * counts.hung}{counts.pause_s:.{int(counts.pause_s < 10)}f} s pause"
 
 
 def markdown(rows: Sequence[Row]) -> str:
     """Return the sections of the page that follow `MARK`."""
     runs = ", and ".join(sorted({f"{row.version} with the seed {row.plan.seed}" for row in rows}))
-    parts = [f"These are the results of {runs}. Each cell has IronKV's result, a slash, and Redis's result."]
-    for settings, heading in HEADINGS.items():
-        if any(settings == each for row in rows for _, each in row.plan.cells):
-            parts += [f"## {heading}", "What went wrong. ✗ marks a cell that breaks its rule."]
-            parts.append(_cells(rows, settings, harms_of, marks_problems=True))
-            parts.append("The errors that the application saw, and its longest pause:")
-            parts.append(_cells(rows, settings, disturbance_of, marks_problems=False))
+    parts = [
+        "## Results",
+        f"These are the results of {runs}. A cell with only a pause means that nothing else went wrong.",
+    ]
+    for application in WORKLOADS:
+        if any(application == name for row in rows for name, _ in row.plan.cells):
+            parts += [f"### {application}", _cells(rows, application)]
     parts += ["## The faults", _faults(rows)]
     parts += [_bystander(row) for row in rows if row.ironkv.slow_share is not None]
     parts += ["## Exceptions to the first rule", _excuses()]
     return "\n\n".join(parts) + "\n"
 
 
-def _cells(rows: Sequence[Row], settings: str, show: Callable[[Counts], str], *, marks_problems: bool) -> str:
-    names = [name for name in WORKLOADS if any((name, settings) in row.plan.cells for row in rows)]
-
-    def cell(row: Row, name: str) -> str:
-        if name not in row.ironkv.counts:
+def _cells(rows: Sequence[Row], application: str) -> str:
+    def cell(counts: Counts | None, *, is_red: bool = False) -> str:
+        if counts is None:
             return "not run"
-        text = f"{show(row.ironkv.counts[name])} / {show(row.redis.counts[name])}"
-        return f"**✗ {text}**" if marks_problems and name in row.problems() else text
+        harms = ["✗ breaks its rule"] * is_red + harms_of(counts)
+        return "<br>".join([*(f"**{each}**" for each in harms), disturbance_of(counts)])
 
-    lines = [
-        [FAULTS[row.plan.fault].title, *(cell(row, f"{name}-{settings}") for name in names)] for row in rows
-    ]
-    return _table(["fault", *names], lines)
+    lines = []
+    for row in rows:
+        line = [FAULTS[row.plan.fault].title]
+        for name in (f"{application}-{settings}" for settings in HEADINGS):
+            line.append(cell(row.ironkv.counts.get(name), is_red=name in row.problems()))
+            line.append(cell(row.redis.counts.get(name)))
+        lines.append(line)
+    heads = [f"{store}, {settings}" for settings in HEADINGS.values() for store in ("IronKV", "Redis")]
+    return table(["fault", *heads], lines)
 
 
 def _faults(rows: Sequence[Row]) -> str:
-    def plain_page(row: Row) -> str:
-        both = [outcome.counts.get(f"Django-{GUIDE}") for outcome in (row.ironkv, row.redis)]
-        return " / ".join(f"{each.plain_page_s:.2f} s" for each in both if each and each.plain_page_s)
+    def plain_page(outcome: Outcome) -> str:
+        counts = outcome.counts.get(f"Django-{GUIDE}")
+        return f"{counts.plain_page_s:.2f} s" if counts and counts.plain_page_s is not None else "not run"
 
-    heads = ["fault", "name", "duration", "Redis is", "accepted jobs", "Django's page without the store"]
+    heads = ["fault", "duration", "Redis is", "accepted jobs", "latency of a Django page that needs no store"]
     lines = []
     for row in rows:
         fault = FAULTS[row.plan.fault]
         jobs = [sum(each.accepted for each in outcome.counts.values()) for outcome in (row.ironkv, row.redis)]
-        duration = f"{row.plan.duration_s:g} s"
-        accepted = " / ".join(f"{each:,}" for each in jobs)
-        lines.append([fault.title, f"`{row.plan.fault}`", duration, fault.control, accepted, plain_page(row)])
-    return _table(heads, lines)
+        lines.append(
+            [
+                f"{fault.title} (`{row.plan.fault}`)",
+                f"{row.plan.duration_s:g} s",
+                fault.control,
+                f"IronKV: {jobs[0]:,}<br>Redis: {jobs[1]:,}",
+                f"IronKV: {plain_page(row.ironkv)}<br>Redis: {plain_page(row.redis)}",
+            ]
+        )
+    return table(heads, lines)
 
 
 def _bystander(row: Row) -> str:
@@ -87,14 +96,15 @@ def _excuses() -> str:
         [
             ", ".join(each.applications),
             ", ".join(f"`{fault}`" for fault in each.faults),
-            f"{each.bound} {' or '.join(HARMS[harm] for harm in each.harms)}",
+            ", ".join(HARMS[harm].times(each.bound) for harm in each.harms),
             each.reason,
         ]
         for each in EXCUSES
     ]
-    return _table(["applications", "faults", "at most", "reason"], lines)
+    return table(["applications", "faults", "at most", "reason"], lines)
 
 
-def _table(heads: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
+def table(heads: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
+    """Return a table in Markdown."""
     rule = "|" + "---|" * len(heads)
     return "\n".join([f"| {' | '.join(heads)} |", rule, *(f"| {' | '.join(line)} |" for line in lines)])

@@ -40,6 +40,16 @@ class Submission(NamedTuple):
     ended: float
 
 
+def kill_with_children(process: subprocess.Popen[bytes]) -> None:
+    """Kill a process group, and the groups of its leader's children: RQ runs each job in a new group."""
+    children = []
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
+    for group in (process.pid, *map(int, children)):
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(group, signal.SIGKILL)
+
+
 class Running:
     """Application that is given a job, and `interval_s` after its acceptance the next one.
 
@@ -154,11 +164,10 @@ class Running:
         return found
 
     def close(self) -> None:
-        """Kill the processes and their children, which share their process groups."""
+        """Kill the processes and their children."""
         self._over.set()
         for process in self._processes:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
+            kill_with_children(process)
         self._feeder.join()
         for process in self._processes:
             process.communicate()

@@ -45,7 +45,10 @@ def _arguments() -> argparse.Namespace:
     add("--programs", type=Path, metavar="DIR", help="bin/ of a virtual environment with another version")
     add("--results", type=Path, metavar="DIR", help="keeps each row; a fault that has a row there is skipped")
     add("--write", type=Path, nargs="?", const=PAGE, metavar="FILE", help=f"write the table ({PAGE.name})")
-    return parser.parse_args()
+    asked = parser.parse_args()
+    if asked.programs and not (asked.programs / "python").exists():
+        parser.error(f"--programs: there is no {asked.programs / 'python'}")
+    return asked
 
 
 def main() -> int:
@@ -113,14 +116,14 @@ def _read_row(file: Path) -> Row:
 
 def _print_row(row: Row, logs: Path) -> None:
     problems = row.problems()
-    print(f"{FAULTS[row.plan.fault].title}, {row.plan.duration_s:g} s (jobs: harm; errors, longest pause)")
+    print(f"{FAULTS[row.plan.fault].title}, {row.plan.duration_s:g} s")
     for application, settings in row.plan.cells:
         name = f"{application}-{settings}"
         ironkv, redis = (
-            f"{each.accepted}: {report.harms_of(each)}; {report.disturbance_of(each)}"
+            ", ".join([f"{each.accepted} jobs", *report.harms_of(each), report.disturbance_of(each)])
             for each in (row.ironkv.counts[name], row.redis.counts[name])
         )
-        print(f"  {'✗' if name in problems else '✓'} {name:24} IronKV {ironkv:45} Redis {redis}")
+        print(f"  {'✗' if name in problems else '✓'} {name:24} IronKV {ironkv:55} Redis {redis}")
         if name in problems:
             print(f"      {'; '.join(problems[name])}\n      {_command(row.plan, application, settings)}")
     if row.ironkv.slow_share is not None:

@@ -63,6 +63,14 @@ def test_celery_may_leave_jobs_reserved_only_if_it_has_exited(exits: int, is_red
     assert bool(problems_with_defaults("Celery", "proxy-restarted", counts, UNHARMED)) is is_red
 
 
+def test_with_defaults_a_worker_may_hang_only_as_on_redis_or_if_its_proxy_has_vanished() -> None:
+    hung = UNHARMED._replace(hung=1)
+    assert problems_with_defaults("Celery", "no-majority", hung, UNHARMED)
+    assert not problems_with_defaults("Celery", "no-majority", hung, hung)
+    assert not problems_with_defaults("Celery", "proxy-gone", hung, UNHARMED)
+    assert problems_with_guide("Celery", "proxy-gone", hung)
+
+
 def test_a_fault_that_has_not_reached_the_application_proves_nothing() -> None:
     missed = UNHARMED._replace(was_reached=False)
     assert problems_with_guide("RQ", "no-majority", missed)
@@ -76,5 +84,6 @@ def test_the_table_marks_red_cells_and_has_redis_beside_ironkv() -> None:
     row = Row(plan, "IronKV 1.2.3", ironkv, Outcome({"RQ-guide": UNHARMED}, slow_share=0.0))
     assert [*row.problems()] == ["RQ-guide", BYSTANDER]
     page = report.markdown([row])
-    assert "| **✗ 2 lost, 1 exited / 0** |" in page
+    red = "**✗ breaks its rule**<br>**2 jobs lost**<br>**1 worker exited**<br>7 errors, 50 s pause"
+    assert f"| {red} | 7 errors, 50 s pause | not run | not run |" in page
     assert "**✗** While the follower stalled, another client spent 72 %" in page

@@ -7,13 +7,17 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from random import Random
 from typing import Final, NamedTuple
 
+import redis
+
 from ironkv.admin.client.connection import Client, ErrorReply
-from ironkv.testing import NeverHappened, wait_for
+from ironkv.testing import NeverHappened, free_ports, wait_for
 from tests.applications.faults import FAULTS, NO_FAULT, STALLING_FOLLOWER
-from tests.applications.load import Counts, Period, UnderLoad
-from tests.applications.stores import IronKV, Redis
+from tests.applications.load import IDLE_S, Access, Counts, Period, UnderLoad
+from tests.applications.stores import IronKV, Redis, Store
+from tests.applications.workloads import GUIDE, KEEPALIVE_MODULE, WORKLOADS
 from tests.chaos.network import Network
 
 BEFORE_S: Final = 10
@@ -21,8 +25,6 @@ AFTER_S: Final = 10
 """Seconds of load before and after the fault."""
 RECOVERY_S: Final = 75
 """Seconds after the fault in which a worker may pause. RQ and BullMQ have timers of up to a minute."""
-IDLE_S: Final = 20
-"""Seconds without a finished job after which a worker that has had its time to recover takes no more jobs."""
 SLOW_WRITE_S: Final = 0.25
 
 
@@ -95,19 +97,15 @@ def run(plan: Plan, logs: Path, *, on_redis: bool, say: Callable[[str], None] = 
         store = stack.enter_context(Redis(logs, network) if on_redis else IronKV(logs, network, plan.python))
         say("starting")
         store.start()
+        (logs / "keepalive.py").write_text(KEEPALIVE_MODULE)
         applications = [
-            stack.enter_context(contextlib.closing(UnderLoad(name, settings, store, db, plan.seed)))
+            stack.enter_context(contextlib.closing(_start(name, settings, store, db, plan.seed)))
             for db, (name, settings) in enumerate(plan.cells)
         ]
-        _wait_until_working(applications, logs)
+        begin_load(applications, with_largest_orders=plan.fault == NO_FAULT)
         for each in applications:
-            each.send_backlog()
-        for each in applications:
-            each.begin_load()
-            if plan.fault == NO_FAULT:
-                each.send_largest_order()
-        time.sleep(BEFORE_S)
-        _wait_until_working(applications, logs)
+            # In an outage, each start of a worker might fail, and count as another exit.
+            each.is_supervised = not fault.stops_writes
 
         course = (fault.of_redis if on_redis else fault.of_ironkv)(store, plan.duration_s)
         stack.callback(course.close)
@@ -121,23 +119,58 @@ def run(plan: Plan, logs: Path, *, on_redis: bool, say: Callable[[str], None] = 
 
         say("recovering")
         store.wait_until_writable()
-        recovered_at = time.monotonic()
-        for each in applications:
-            each.restart_exited_worker()  # during the fault, each start might fail, and count again
-        time.sleep(AFTER_S)
-        for each in applications:
-            each.end_load()
-        _wait_until_settled(applications, recovered_at + RECOVERY_S)
-        counts = {}
-        for each in applications:
-            counts[each.name] = each.count(period, stops_writes=fault.stops_writes)
-            each.write_calls(logs / f"{each.name}.calls", period)
-        return Outcome(counts, slow_share)
+        return Outcome(finish_load(applications, period, logs, stops_writes=fault.stops_writes), slow_share)
 
 
-def _wait_until_working(applications: Sequence[UnderLoad], logs: Path) -> None:
+def _start(name: str, settings: str, store: Store, db: int, seed: int) -> UnderLoad:
+    workload = WORKLOADS[name]
+    (site_port,) = free_ports(1)
+    environment = {
+        "FAIL_FAST_URL": f"redis://127.0.0.1:{store.fail_fast_port}/{db}",
+        "SITE_PORT": str(site_port),
+        "GUNICORN_CMD_ARGS": f"--bind 127.0.0.1:{site_port}",
+        "PYTHONPATH": str(store.logs),  # for keepalive.py
+        **(workload.guide if settings == GUIDE else {}),
+    }
+    client = redis.Redis(port=store.port, db=db, socket_timeout=60, protocol=2)
+    access = Access(f"redis://127.0.0.1:{store.port}/{db}", environment, client)
+    return UnderLoad(f"{name}-{settings}", workload, access, store.logs, Random(f"{seed} {name}"))
+
+
+def begin_load(applications: Sequence[UnderLoad], *, with_largest_orders: bool = False) -> None:
+    """Put the applications under load, and return when it is time for the fault. Raises NeverHappened."""
+    _wait_until_working(applications)
     for each in applications:
-        wait_for(lambda each=each: each.is_working, f"{each.name} does a job: see {logs}", 300)
+        each.send_backlog()
+    for each in applications:
+        each.begin_load()
+        if with_largest_orders:
+            each.send_largest_order()
+    time.sleep(BEFORE_S)
+    _wait_until_working(applications)
+
+
+def finish_load(
+    applications: Sequence[UnderLoad], fault: Period, logs: Path, *, stops_writes: bool
+) -> dict[str, Counts]:
+    """Let the applications recover on a store that takes writes again, and return their counts by name."""
+    patience_ends = time.monotonic() + RECOVERY_S
+    for each in applications:
+        each.is_supervised = True
+    time.sleep(AFTER_S)
+    for each in applications:
+        each.end_load()
+    _wait_until_settled(applications, patience_ends)
+    counts = {}
+    for each in applications:
+        counts[each.name] = each.count(fault, stops_writes=stops_writes)
+        each.write_calls(logs / f"{each.name}.calls", fault)
+    return counts
+
+
+def _wait_until_working(applications: Sequence[UnderLoad]) -> None:
+    for each in applications:
+        wait_for(lambda each=each: each.is_working, f"{each.name} does a job", 300)
 
 
 def _wait_until_settled(applications: Sequence[UnderLoad], patience_ends: float) -> None:
@@ -145,7 +178,6 @@ def _wait_until_settled(applications: Sequence[UnderLoad], patience_ends: float)
     for each in applications:
 
         def is_over(each: UnderLoad = each) -> bool:
-            each.restart_exited_worker()
             return time.monotonic() > max(patience_ends, each.last_progress + IDLE_S) or each.is_settled()
 
         with contextlib.suppress(NeverHappened):  # the counts show the jobs that are left

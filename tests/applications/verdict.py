@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from tests.applications.faults import PROXY_GONE
 from tests.applications.load import Counts
 from tests.applications.trial import SLOW_WRITE_S, Outcome, Plan
 from tests.applications.workloads import GUIDE, WORKLOADS
@@ -11,14 +12,28 @@ from tests.applications.workloads import GUIDE, WORKLOADS
 SLOW_SHARE_MAX: Final = 0.05
 BYSTANDER: Final = "another client"
 """Name of the cell that the third rule judges."""
+
+
+class Harm(NamedTuple):
+    """The words for something that went wrong."""
+
+    noun: str
+    fate: str
+
+    def times(self, number: int | str) -> str:
+        """Return a phrase such as `1 job lost`, or with a range `0 to 2 jobs lost`."""
+        return f"{number} {self.noun}{'s' * (str(number) != '1')} {self.fate}"
+
+
 HARMS: Final = {
-    "lost": "lost",
-    "repeated": "repeated",
-    "reserved": "left reserved",
-    "exits": "exited",
-    "hanging": "never returned",
+    "lost": Harm("job", "lost"),
+    "repeated": Harm("job", "repeated"),
+    "reserved": Harm("job", "left reserved"),
+    "exits": Harm("worker", "exited"),
+    "hung": Harm("worker", "hung"),
+    "hanging": Harm("call", "never returned"),
 }
-"""The fields of `Counts` that the rules limit, with their words in the table."""
+"""The fields of `Counts` that the rules limit."""
 
 
 class Excuse(NamedTuple):
@@ -41,14 +56,14 @@ CELERY: Final = ("Celery", "Celery-results")
 EXCUSES: Final = (
     Excuse(
         (*CELERY, "BLPOP"),
-        ("proxy-restarted",),
+        ("proxy-restarted", PROXY_GONE),
         ("lost",),
         1,
         "The worker's connection breaks, and the job that it was just fetching is lost with the reply.",
     ),
     Excuse(
         CELERY,
-        ("no-majority", "all-killed", "proxy-cut-off", "proxy-restarted"),
+        ("no-majority", "all-killed", "proxy-cut-off", "proxy-restarted", PROXY_GONE),
         ("repeated",),
         2,
         "The worker loses its subscription, connects again, and puts its running jobs back into the queue.",
@@ -72,7 +87,7 @@ EXCUSES: Final = (
     ),
     Excuse(
         ("RQ",),
-        ("proxy-restarted",),
+        ("proxy-restarted", PROXY_GONE),
         ("reserved", "exits"),
         1,
         "RQ exits if its connection breaks during a job, as it does when Redis restarts. That job waits for "
@@ -80,6 +95,22 @@ EXCUSES: Final = (
     ),
     Excuse(
         ("BullMQ",), OUTAGES, ("repeated",), 1, "The lock of the running job expires after 30 s of an outage."
+    ),
+    Excuse(
+        ("Dramatiq",),
+        (PROXY_GONE,),
+        ("reserved",),
+        16,
+        "Dramatiq does not repeat a fetch or an acknowledgement that has timed out. Those jobs stay reserved "
+        "until the worker is restarted.",
+    ),
+    Excuse(
+        ("BullMQ",),
+        (PROXY_GONE,),
+        ("hung", "reserved", "repeated"),
+        1,
+        "Node.js cannot set `TCP_USER_TIMEOUT`, so the worker and its job wait until Linux gives up the "
+        "connection.",
     ),
 )
 
@@ -138,7 +169,12 @@ def problems_with_defaults(application: str, fault: str, counts: Counts, on_redi
         "reserved": max(on_redis.reserved + workload.fetch, excused["reserved"]),
         "repeated": on_redis.repeated + counts.in_flight + workload.in_hand,
         "exits": max(on_redis.exits, excused["exits"]),
+        "hung": on_redis.hung,
     }
+    if fault == PROXY_GONE:
+        # Keepalive closes an idle connection, but not one with a request in flight. So on both stores, it is
+        # chance whether a worker hangs with the jobs that it holds.
+        del limits["hung"], limits["reserved"]
     return _beyond(limits, counts) + ["the fault has not reached it on Redis"] * (not on_redis.was_reached)
 
 
@@ -146,7 +182,7 @@ def _beyond(limits: dict[str, int], counts: Counts) -> list[str]:
     if not counts.was_reached:
         return ["the fault has not reached it"]
     return [
-        f"{getattr(counts, harm)} {HARMS[harm]}, at most {limit} allowed"
+        f"{HARMS[harm].times(getattr(counts, harm))}, at most {limit} allowed"
         for harm, limit in limits.items()
         if getattr(counts, harm) > limit
     ]

@@ -44,6 +44,10 @@ class Workload(NamedTuple):
     guide: Mapping[str, str]
     """Environment that gives the programs the settings of the guides."""
     calls_per_s: float
+    packages: tuple[str, ...] = ()
+    """What the programs import, apart from redis-py."""
+    queue: str = ""
+    """Key of the list in which the jobs wait for a worker."""
     kinds: tuple[str, ...] = ("job",)
     """The kinds from which each call is drawn."""
     senders: int = 4
@@ -79,14 +83,20 @@ _PATIENT, _IMPATIENT = _options_of_redis_py()
 _OF_BLPOP: Final = f"""
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-worker = dict({_PATIENT})
+from keepalive import KEEPALIVE
+worker = dict({_PATIENT}, **KEEPALIVE)
 producer = dict({_IMPATIENT})
 """
 (OF_ASYNCIO,) = code_of("proxy.md", "Use persistent connections")
 OF_DRAMATIQ: Final = dict(re.findall(r"(\w+)=(\d+)", settings_for("Dramatiq")))
-_OF_CELERY_WORKERS: Final = settings_for("Celery")
 (_RQ_URL_OPTIONS,) = re.findall(r"rq worker --url '[^?']*(\?[^']*)'", advice_for("RQ"))
 (_DRAMATIQ_URL_OPTIONS,) = re.findall(r'url="[^?"]*(\?[^"]*)"', advice_for("Dramatiq"))
+
+_REMOTE_PROXY: Final = "A proxy on another machine"
+KEEPALIVE_MODULE, _OF_CELERY_WITH_REMOTE_PROXY = code_of("proxy.md", _REMOTE_PROXY)
+"""The guide's keepalive.py. Workers use it in every row, which shows that they still wait in an outage."""
+_OF_CELERY_WORKERS: Final = settings_for("Celery") + _OF_CELERY_WITH_REMOTE_PROXY
+(_RQ_CONNECTION_CLASS,) = re.findall(r"--connection-class ([\w.]+)", section_of("proxy.md", _REMOTE_PROXY))
 
 _CELERY: Final = JOB_QUEUES["Celery"]._replace(worker=(*JOB_QUEUES["Celery"].worker, "--concurrency", "2"))
 _DRAMATIQ: Final = Application(
@@ -111,37 +121,57 @@ WORKLOADS: Final = {
             "WEB_PROCESS": "1",
         },
         calls_per_s=5,
+        packages=("celery",),
+        queue="celery",
         in_hand=2,
     ),
     "Celery-results": Workload(
         _CELERY,
         {"SETTINGS": _OF_CELERY_WORKERS},
         calls_per_s=3,
+        packages=("celery",),
+        queue="celery",
         kinds=(*["get"] * 7, "countdown", "group", "chord"),
         in_hand=2,
         largest=Order("group", 300, 50_000),
     ),
     "RQ": Workload(
         JOB_QUEUES["RQ"],
-        {"SETTINGS": settings_for("RQ"), "WORKER_URL_OPTIONS": _RQ_URL_OPTIONS},
+        {
+            "SETTINGS": settings_for("RQ"),
+            "WORKER_URL_OPTIONS": _RQ_URL_OPTIONS,
+            "RQ_CONNECTION_CLASS": _RQ_CONNECTION_CLASS,
+        },
         calls_per_s=1,
+        packages=("rq",),
+        queue="rq:queue:default",
         job_s=0.3,
     ),
     # Eight threads need more than half a minute for the backlog, so the fault meets it.
     "Dramatiq": Workload(
         _DRAMATIQ,
-        OF_DRAMATIQ | {"WORKER_URL_OPTIONS": _DRAMATIQ_URL_OPTIONS},
+        OF_DRAMATIQ
+        | {"WORKER_URL_OPTIONS": _DRAMATIQ_URL_OPTIONS, "SETTINGS": "from keepalive import Redis"},
         calls_per_s=2,
+        packages=("dramatiq",),
+        queue="dramatiq:default",
         job_s=1,
         fetch=16,
         in_hand=16,
         backlog=Order("job", 300, 100),
     ),
-    "BullMQ": Workload(JOB_QUEUES["BullMQ"], {"SETTINGS": settings_for("BullMQ")}, calls_per_s=4),
+    "BullMQ": Workload(
+        JOB_QUEUES["BullMQ"],
+        {"SETTINGS": settings_for("BullMQ")},
+        calls_per_s=4,
+        packages=("bullmq", "ioredis"),
+        queue="bull:work:wait",
+    ),
     "Django": Workload(
         _SITE,
         {"SETTINGS": DJANGO_SETTINGS, "WEB_PROCESS": "1"},
         calls_per_s=8,
+        packages=("django", "django_redis", "gunicorn"),
         kinds=("job", PLAIN),
         senders=200,
         fetch=0,
@@ -156,5 +186,7 @@ WORKLOADS: Final = {
         in_hand=0,
     ),
     # A pop that the worker has given up takes a job only if one is waiting, hence the backlog.
-    "BLPOP": Workload(_BLPOP, {"SETTINGS": _OF_BLPOP}, calls_per_s=4, backlog=Order("job", 100, 100)),
+    "BLPOP": Workload(
+        _BLPOP, {"SETTINGS": _OF_BLPOP}, calls_per_s=4, queue="jobs", backlog=Order("job", 100, 100)
+    ),
 }

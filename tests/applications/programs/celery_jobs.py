@@ -8,8 +8,8 @@ from celery import Celery, Signature, chord, group
 
 LEAD_MAX = 40
 
-app = Celery("celery_jobs", broker=ledger.URL, backend=ledger.URL)
-app.config_from_object(ledger.SETTINGS)
+app = Celery("celery_jobs")  # URLs that are given here would override those of the settings
+app.config_from_object({"broker_url": ledger.URL, "result_backend": ledger.URL} | ledger.SETTINGS)
 if ledger.HAS_REMEDY:
     app.conf.broker_transport_options = {"global_keyprefix": f"{{celery-{ledger.REMEDY}}}"}
     app.conf.result_backend_transport_options = {"global_keyprefix": f"{{celery-{ledger.REMEDY}}}"}

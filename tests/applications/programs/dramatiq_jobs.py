@@ -4,10 +4,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import dramatiq
 import ledger
+import redis
 from dramatiq.brokers.redis import RedisBroker
 
 namespace = f"{{dramatiq-{ledger.REMEDY}}}" if ledger.HAS_REMEDY else "dramatiq"
-dramatiq.set_broker(RedisBroker(url=ledger.URL, namespace=namespace))
+client = ledger.SETTINGS.get("Redis", redis.Redis).from_url(ledger.URL)
+dramatiq.set_broker(RedisBroker(client=client, namespace=namespace))
 
 
 @dramatiq.actor
