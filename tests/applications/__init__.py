@@ -20,6 +20,7 @@ The table (docs/reference/applications-under-faults.md) adds these:
     load            an application whose producer keeps sending, and the count of its jobs
     trial           all applications on one store, through one fault
     verdict         the three rules, and their exceptions
+    preparation     the check for missing programs, and the processes of the trials
     report, table   the Markdown, and the command
 
 A program reads job numbers from its input, submits each as a job, and then prints the number. In the

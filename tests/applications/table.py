@@ -1,7 +1,7 @@
 """Run every application through every fault, on IronKV and on Redis, and judge each cell.
 
 docs/reference/applications-under-faults.md has the rules. The exit status is 1 if a cell is red or a fault
-could not be run. The faults of the network need root.
+could not be run, and 2 if a program is missing. The faults of the network need root.
 """
 
 from __future__ import annotations
@@ -10,19 +10,17 @@ import argparse
 import json
 import shlex
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
 import time
 import traceback
-from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from tests.applications import report, trial
+from tests.applications import preparation, report, trial
 from tests.applications.catalog import ROOT
 from tests.applications.faults import FAULTS
 from tests.applications.load import Counts
@@ -53,6 +51,11 @@ def _arguments() -> argparse.Namespace:
 
 def main() -> int:
     asked = _arguments()
+    preparation.exit_unless_ready(
+        [WORKLOADS[name] for name in asked.applications],
+        needs_network=any(FAULTS[name].needs_network for name in asked.faults),
+        needs_compiler=True,
+    )
     results = (asked.results or Path(tempfile.mkdtemp(prefix="ironkv-applications-"))).absolute()
     python = str(asked.programs.absolute() / "python") if asked.programs else sys.executable
     cells = [(name, settings) for name in asked.applications for settings in asked.settings]
@@ -88,7 +91,7 @@ def _run_row(plan: Plan, logs: Path, title: str) -> Row:
     shutil.rmtree(logs, ignore_errors=True)
     code = "import ironkv; print('IronKV', ironkv.__version__)"
     version = subprocess.check_output([plan.python, "-I", "-c", code], text=True).strip()
-    with ProcessPoolExecutor(2, initializer=_clean_up_at_sigterm, max_tasks_per_child=1) as processes:
+    with preparation.trial_processes(2) as processes:
         trials = [
             processes.submit(
                 trial.run, plan, logs / store, on_redis=store == "Redis", say=partial(_say, title, store)
@@ -96,10 +99,6 @@ def _run_row(plan: Plan, logs: Path, title: str) -> Row:
             for store in ("IronKV", "Redis")
         ]
         return Row(plan, version, *(each.result() for each in trials))
-
-
-def _clean_up_at_sigterm() -> None:
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 
 def _say(title: str, store: str, text: str) -> None:
