@@ -361,7 +361,8 @@ def test_a_local_cluster_with_shards(ctl: Ctl, tmp_path: Path) -> None:
         status, out, _ = ctl("cluster", "start", *at)
         assert status == 0
         assert "shard3, 8,192 slots" in out
-        assert "shard2" not in out
+        # A warning may name shard2 for some seconds, if it has sent a heartbeat just after its removal.
+        assert not any(line.startswith("shard2") for line in out.splitlines())
         assert ctl("cluster", "test", *at)[0] == 0
         ClusterDirectory(tmp_path).formed_mark.unlink()  # as after an interrupted first start
         assert ctl("cluster", "status", *at)[0] == 1
