@@ -43,7 +43,7 @@ def move_to(proxy: VirtualProxy, name: str) -> None:
 
 @pytest.fixture
 def small(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> VirtualProxy:
-    """Return a proxy whose nodes keep about 20 messages and 10 channels."""
+    """Return a proxy whose nodes keep about 14 messages and channels."""
     monkeypatch.setattr(recent_messages, "KEPT_BYTES", 10_000)
     cluster = make_cluster().boot()
     cluster.elect("node2")
