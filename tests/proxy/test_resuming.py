@@ -15,6 +15,7 @@ from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.observers import Cause
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.sockets import End
+from tests.proxy.test_restoring import slow_down_subscribing
 from tests.proxy.test_subscriptions import counts, links_at, notify, texts
 from tests.proxy.virtual import Application, VirtualProxy
 
@@ -61,6 +62,19 @@ def test_the_next_leader_sends_what_the_last_one_has_not(proxy: VirtualProxy, ap
     proxy.cluster.nodes["node1"].client().ask("PUBLISH ab direct")
     proxy.fail_over()
     assert texts(app) == [b"1", b"1", b"2", b"2", b"set", b"3", b"4", b"direct"]
+
+
+def test_a_new_message_does_not_overtake_the_missed_ones(
+    proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app.ask("SUBSCRIBE a b")
+    publish_unheard(proxy, "PUBLISH a 1")
+    slow_down_subscribing(proxy.cluster, monkeypatch, 0.4)
+    proxy.fail_over()
+    proxy.cluster.advance(400)
+    proxy.client().ask("PUBLISH a 2")  # the new link has `a`, but not yet `b`
+    proxy.cluster.advance(1_000)
+    assert texts(app) == [b"1", b"2"]
 
 
 @pytest.mark.parametrize("heard", range(5))
@@ -183,12 +197,26 @@ def test_a_subscription_that_has_ended_at_the_lost_leader_is_not_resumed(
     assert texts(app) == [b"2", 1, 0]
 
 
-def test_a_subscriber_counts_once_after_a_frozen_leader(proxy: VirtualProxy, app: Application) -> None:
+@pytest.mark.parametrize("way", ["killed", "frozen", "deposed"])
+def test_a_subscriber_counts_once_throughout_a_failover(
+    proxy: VirtualProxy, app: Application, way: str
+) -> None:
+    cluster = proxy.cluster
     app.ask("SUBSCRIBE a")
-    proxy.cluster.nodes["node2"].pause()
-    proxy.cluster.advance(1_000)
-    assert links_at(proxy.cluster) != ["node2"]
-    assert (proxy.client().ask("PUBLISH a x"), texts(app)) == ([1], [b"x"])
+    proxy.connect_s = 1.0
+    if way == "killed":
+        proxy.kill("node2")
+    elif way == "frozen":
+        cluster.nodes["node2"].pause()
+    else:
+        cluster.elect("node3")
+    observer = cluster.nodes["node3"].client()
+    for _ in range(40):
+        cluster.advance(50)
+        assert observer.ask("PUBSUB NUMSUB a") == [[b"a", 1]]
+    app.send("UNSUBSCRIBE")
+    cluster.advance(2_000)
+    assert observer.ask("PUBSUB NUMSUB a") == [[b"a", 0]]
 
 
 def test_the_link_follows_the_leader(proxy: VirtualProxy, app: Application) -> None:

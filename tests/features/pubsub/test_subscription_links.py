@@ -74,7 +74,7 @@ def test_links_count_once_for_each_name(cluster: Cluster) -> None:
     assert (counts(), replaced.transport.aborted) == ([1] * 3, True)
     for each, left in zip(links, (1, 0), strict=True):
         each.vanish()
-        cluster.settle()
+        cluster.advance(3_500)
         assert counts() == [left] * 3
 
 
