@@ -2446,7 +2446,7 @@ PLANTS: Final = (
     Plant(
         "resuming: a leader hands over without telling its subscribers the progress",
         "features/pubsub/subscription_links.py",
-        "self._push_progress(len(self._links))",
+        "self._push_progress([*self._links.values()])",
         "pass",
         RESUMING,
     ),
@@ -2476,6 +2476,13 @@ PLANTS: Final = (
         "features/pubsub/pubsub.py",
         "if is_subscription_link and client.closing and",
         "if False and",
+        RESUMING,
+    ),
+    Plant(
+        "resuming: a subscriber needs a discarded message that it has received",
+        "features/pubsub/subscription_links.py",
+        "self._push_progress([*self._pubsub.served_links])",
+        "pass",
         RESUMING,
     ),
     Plant(

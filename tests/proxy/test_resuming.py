@@ -266,6 +266,19 @@ def test_idle_subscribers_keep_up_with_the_results_of_other_clients(
     assert [texts(each) for each in crowd] == [[1, b"x"]] * len(crowd)
 
 
+@pytest.mark.parametrize(("size", "others"), [(1, 30), (5_000, 0)], ids=["discarded", "huge"])
+def test_a_subscriber_does_not_need_the_message_that_it_has_received(
+    small: VirtualProxy, monkeypatch: pytest.MonkeyPatch, size: int, others: int
+) -> None:
+    monkeypatch.setattr(subscription_links, "PROGRESS_LINKS", 0)  # as for the last of thousands
+    app = small.client()
+    app.ask("SUBSCRIBE a")
+    small.client().ask(f"PUBLISH a {'x' * size}", *["PUBLISH busy x"] * others)
+    small.cluster.advance(200)
+    small.fail_over()
+    assert (texts(app), app.is_closed) == ([b"x" * size], False)
+
+
 @pytest.mark.parametrize("is_behind", [False, True])
 def test_a_restarted_leader_knows_only_the_messages_after_its_snapshot(
     proxy: VirtualProxy, app: Application, is_behind: bool

@@ -55,6 +55,15 @@ def test_a_busy_channel_and_a_huge_message_harm_only_their_own_subscribers() -> 
     assert [texts_after(recent, 0, name) for name in (b"busy", b"huge", b"quiet")] == [None, None, [b"kept"]]
 
 
+def test_the_channels_of_a_dead_node_give_way_to_new_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(recent_messages, "KEPT_BYTES", 80_000)
+    recent = RecentMessages()
+    for origin in (7, LOG):
+        for number in range(1, 100):
+            recent.add(False, b"%d" % number, b"x", (origin, number, 0))
+    assert texts_after(recent, 0, b"1") == [b"x"]
+
+
 @pytest.mark.extended
 @pytest.mark.parametrize("limit", [None, 256 << 20])
 @pytest.mark.parametrize(("channels", "size"), [(1, 10), (1 << 60, 10), (1 << 60, 5_000)])
