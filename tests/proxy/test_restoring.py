@@ -633,13 +633,13 @@ def test_a_first_subscription_may_take_longer_than_the_timeout(
     assert len(app.take()) == len(CHANNELS)
 
 
-def test_a_slow_link_is_not_replaced_again_and_again(
+def test_a_new_link_is_not_replaced_for_being_slow(
     cluster: Cluster, app: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each part takes longer than a link may be silent at first."""
+    """Each part takes longer than an established link may be silent."""
     slow_down_subscribing(cluster, monkeypatch, 1.2, 1.9, 1.6)
     app.send(" ".join(["SUBSCRIBE", *CHANNELS]))
-    cluster.advance(26_000)
+    cluster.advance(19_500)
     assert len(app.take()) == len(CHANNELS)
 
 
