@@ -2486,6 +2486,13 @@ PLANTS: Final = (
         RESUMING,
     ),
     Plant(
+        "resuming: a subscriber waits behind the idle clients",
+        "proxy/client/pubsub/subscription_link.py",
+        "else Urgency.MESSAGES",
+        "else Urgency.IDLE",
+        RESUMING,
+    ),
+    Plant(
         "resuming: writes wait for a shard without a leader",
         "proxy/client/pubsub/subscription_link.py",
         "if any(other.tracker.leader is not None for other in self._proxy.shards.all):",

@@ -439,6 +439,19 @@ def test_a_subscriber_outlasts_a_firewall_that_drops_all_connections(
     assert (texts(app), app.is_closed) == ([b"late"], False)
 
 
+def test_a_lost_link_does_not_queue_behind_idle_clients(proxy: VirtualProxy, app: Application) -> None:
+    for _ in range(100):
+        proxy.client()
+    app.ask("SUBSCRIBE a")
+    proxy.connect_s = 0.4
+    proxy.fail_over()
+    proxy.cluster.advance(600)
+    link_of(proxy).peer.vanish()
+    proxy.cluster.leader().client().ask("PUBLISH a 1")
+    proxy.cluster.advance(1_000)
+    assert texts(app) == [b"1"]
+
+
 def test_an_idle_subscriber_sends_nothing(
     proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:

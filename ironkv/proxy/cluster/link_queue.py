@@ -8,7 +8,7 @@ So a link must get a permit, called a *slot*, before it connects. There are thre
 
 - `URGENT_MAX` slots for links that a request is waiting for. Clients with a write in flight go first.
 - `BLOCKED_MAX` slots for clients in a command such as `BLPOP jobs 0`.
-- `IDLE_MAX` slots for idle clients.
+- `IDLE_MAX` slots for idle clients. Subscribers go first, because their messages wait.
 
 With separate pools, blocked and idle clients cannot delay a request for long, and a steady stream of new
 connections cannot starve them either. The leader tracker's polling connections bypass the queue, because all
@@ -55,8 +55,10 @@ class Urgency(IntEnum):
     """A request or a new client is waiting for the link."""
     BLOCKED = auto()
     """A command such as `BLPOP jobs 0` is waiting for the link, so the application expects no reply soon."""
+    MESSAGES = auto()
+    """No request is waiting for the link, but a subscriber's messages may be."""
     IDLE = auto()
-    """No request is waiting for the link."""
+    """Nothing is waiting for the link."""
 
 
 class LinkQueues:
@@ -109,6 +111,7 @@ class LinkQueue:
         self._start(Urgency.WRITE_IN_FLIGHT, self._urgent_slots, URGENT_MAX)
         self._start(Urgency.REQUEST, self._urgent_slots, URGENT_MAX)
         self._start(Urgency.BLOCKED, self._blocked_slots, BLOCKED_MAX)
+        self._start(Urgency.MESSAGES, self._idle_slots, IDLE_MAX)
         self._start(Urgency.IDLE, self._idle_slots, IDLE_MAX)
 
     def _start(self, urgency: Urgency, slots: set[QueuedLink], limit: int) -> None:
@@ -180,7 +183,7 @@ class QueuedLink(NodeLink):
         self._is_connecting = False
         self._connected_at = self._queue.now()
         self._queue.connected_at = self._connected_at
-        if self.urgency is not Urgency.IDLE:
+        if self.urgency < Urgency.MESSAGES:
             self.release_slot()
         super().connection_made(transport)
 
