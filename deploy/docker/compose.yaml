@@ -6,7 +6,8 @@
 #
 # The application's URL is redis://:PASSWORD@127.0.0.1:6379. That is the proxy, which hides failovers. Web processes use its
 # port 6380, on which requests fail in an outage instead of waiting. If Redis runs on this machine, add
-# IRONKV_PROXY_PORT=6390 to .env. IRONKV_FAIL_FAST_PORT changes the second port, and 0 closes it.
+# IRONKV_PROXY_PORT=6390 to .env. IRONKV_FAIL_FAST_PORT changes the second port. An application in a container joins the
+# network ironkv_default, and connects to redis://:PASSWORD@ironkv:6379 (docs/guides/install.md#containers).
 #
 # The nodes have the ports 7000, 7002 and 7004 on this host, and 8379, 8381 and 8383 for HTTP. The
 # console asks for the token. `--profile monitoring` adds Prometheus on 9090 and Grafana on 3000 (user admin), with the
@@ -78,32 +79,37 @@ services:
     volumes: ["node3:/data", "archive:/archive", "./cluster.toml:/etc/ironkv/cluster.toml:ro"]
     ports: ["127.0.0.1:7004:6379", "127.0.0.1:8383:8383"]
 
-  # The proxy is on this machine's network, because it follows the addresses that the nodes announce.
   proxy:
     <<: *node
-    network_mode: host
+    hostname: proxy
     depends_on: [node1, node2, node3]
     entrypoint: ["ironkv", "proxy"]
     command:
-      - --port=${IRONKV_PROXY_PORT:-6379}
-      - --fail-fast-port=${IRONKV_FAIL_FAST_PORT:-6380}
+      - --bind=0.0.0.0
+      - --fail-fast-port=6380
+      - --http-bind=0.0.0.0
       - --http-port=8378
-      - 127.0.0.1:7000
-      - 127.0.0.1:7002
-      - 127.0.0.1:7004
+      - node1:6379
+      - node2:6379
+      - node3:6379
+    networks:
+      default: {aliases: [ironkv]}
+    ports:
+      - "127.0.0.1:${IRONKV_PROXY_PORT:-6379}:6379"
+      - "127.0.0.1:${IRONKV_FAIL_FAST_PORT:-6380}:6380"
+      - "127.0.0.1:8378:8378"
     environment:
       IRONKV_HTTP_PORT: "8378" # for the health check of the image
 
-  # The program `ironkv` on this machine's network, where the announced addresses of the nodes are valid.
+  # The program `ironkv` in the network of the containers, where the names of the nodes are valid.
   ctl:
     image: ironkv
     pull_policy: never
     profiles: [tools]
-    network_mode: host
     entrypoint: ["ironkv"]
     environment:
       <<: *bucket
-      IRONKV_ENDPOINTS: 127.0.0.1:7000,127.0.0.1:7002,127.0.0.1:7004 # the nodes also answer in an outage
+      IRONKV_ENDPOINTS: node1:6379,node2:6379,node3:6379 # the nodes also answer in an outage
       IRONKV_PASSWORD: ${IRONKV_SERVER_REQUIREPASS:?choose a password for clients}
     volumes: ["archive:/archive"]
 

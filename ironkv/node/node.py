@@ -148,7 +148,8 @@ class Node:
             await wait_until(self.group, lambda: driver.settled or driver.core.reads_alone)
         self.group.serve()
         self.features.warm_up.begin()
-        log.info("%s is ready", self.settings.node.id)
+        # Redis's words, for which Testcontainers and other tools wait.
+        log.info("%s: Ready to accept connections", self.settings.node.id)
         sd_notify("READY=1\nSTATUS=Ready")
 
     async def _hand_over(self) -> None:

@@ -203,7 +203,7 @@ def _running(
     def addresses() -> list[str]:
         assert process.poll() is None, (cwd / "said").read_text()
         text = (cwd / log).read_text() if (cwd / log).exists() else ""
-        found = re.search(r"listens on ([^,]*),.* is ready", text, re.DOTALL)
+        found = re.search(r"listens on ([^,]*),.*Ready to accept connections", text, re.DOTALL)
         return found[1].split() if found else []
 
     try:

@@ -73,15 +73,46 @@ def test_each_compose_service_is_a_node_of_the_cluster(name: str) -> None:
     assert (settings.archive.url, "archive:/archive" in service["volumes"]) == ("file:///archive", True)
 
 
-def test_compose_proxy_names_the_published_ports() -> None:
+def test_compose_proxy_serves_other_containers_and_this_machine_only() -> None:
     proxy = compose()["services"]["proxy"]
-    with_defaults = [re.sub(r"\$\{\w+:-(.*)\}", r"\1", word) for word in proxy["command"]]
-    options = parse([*proxy["entrypoint"][1:], *with_defaults])
+    options = parse([*proxy["entrypoint"][1:], *proxy["command"]])
     assert (options.port, options.fail_fast_port) == (6379, 6380)
-    assert [port for _, port in options.nodes] == [7000, 7002, 7004]
-    endpoints = compose()["services"]["ctl"]["environment"]["IRONKV_ENDPOINTS"]
-    assert endpoints == ",".join(f"{host}:{port}" for host, port in options.nodes)
+    assert options.nodes == [(name, 6379) for name in services()]
+    assert "network_mode" not in proxy
+    assert "--bind=0.0.0.0" in proxy["command"]
+    published = [re.sub(r"\$\{\w+:-(.*)\}", r"\1", word) for word in proxy["ports"]]
+    assert published == [f"127.0.0.1:{port}:{port}" for port in (6379, 6380, options.http_port)]
     assert str(options.http_port) == proxy["environment"]["IRONKV_HTTP_PORT"]
+
+
+def test_compose_tools_are_in_the_network_of_the_nodes() -> None:
+    tools = compose()["services"]["ctl"]
+    assert tools["environment"]["IRONKV_ENDPOINTS"].split(",") == [f"{name}:6379" for name in services()]
+    assert "network_mode" not in tools
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("command", "is_protected", "password"),
+    [
+        (["redis-server"], False, ""),
+        (["redis-server", "--requirepass secret", "--save 1 1 ", "--appendonly yes"], False, "secret"),
+        (["redis-server", "--protected-mode", "yes"], True, ""),
+        (["redis-server", "redis.conf"], True, "of-the-file"),
+        (["--maxmemory", "1gb"], True, ""),
+    ],
+)
+def test_image_accepts_the_commands_of_the_image_of_redis(
+    command: list[str], is_protected: bool, password: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first two commands are those of Testcontainers. `run_containers` starts a real container."""
+    monkeypatch.chdir(tmp_path)
+    Path("redis.conf").write_text("requirepass of-the-file\n")
+    Path("ironkv-server").write_text('#!/bin/sh\nprintf "%s\\n" "$@"\n')
+    Path("ironkv-server").chmod(0o755)
+    said = subprocess.check_output([DOCKER / "entrypoint.sh", *command], env={"PATH": tmp_path}, text=True)
+    settings = sources.load(said.replace("/etc/ironkv", str(DOCKER)).splitlines(), image_environment())
+    assert (settings.server.protected_mode, settings.server.requirepass) == (is_protected, password)
 
 
 def test_compose_builds_the_image_once() -> None:
@@ -94,16 +125,14 @@ def test_nodes_leave_the_default_port_to_the_proxy() -> None:
     assert published == {"node1": ["7000", "8379"], "node2": ["7002", "8381"], "node3": ["7004", "8383"]}
 
 
-def test_announced_addresses_are_the_published_ones() -> None:
-    """Clients that ask a node for the others get addresses that are valid on this machine."""
+def test_compose_nodes_have_addresses_that_are_valid_in_containers() -> None:
     environment = {"IRONKV_CLUSTER_SECRET": "a secret of the nodes", **image_environment()}
     settings = sources.load(["--config", str(DOCKER / "cluster.toml")], environment)
     scraped = yaml.safe_load((DOCKER / "monitoring" / "prometheus.yml").read_text())["scrape_configs"][0]
     for node in settings.cluster.nodes:
         service = services()[node.id]
-        clients, http = service["ports"]
-        assert clients == f"{node.announce_host}:{node.announce_port or node.port}:{node.port}"
-        assert http == f"{node.announce_host}:{node.http_port}:{node.http_port}"
+        assert node.announce_host is None, "the proxy would warn that it cannot reach that address"
+        assert service["ports"][1] == f"127.0.0.1:{node.http_port}:{node.http_port}"
         # The health check of the image reads this variable.
         assert service["environment"].get("IRONKV_HTTP_PORT", "8379") == str(node.http_port)
         assert f"{node.host}:{node.http_port}" in scraped["static_configs"][0]["targets"]
