@@ -473,3 +473,22 @@ def test_node_that_cannot_be_asked_because_its_certificate_has_expired() -> None
     first, *_ = wrong(nodes)
     assert (first.subject, first.node) == ("certificates", "node2")
     assert "`ironkv init`, and then `ironkv install`" in first.text
+
+
+def test_nodes_in_pods_get_advice_for_kubernetes() -> None:
+    config = {**CONFIG, "node.start_command": "kubectl -n prod delete pod {id}"}
+
+    def advice_without(*down: str) -> str:
+        members = [{"id": name, "online": name not in down} for name in IDS]
+        nodes = [
+            NodeStatus(node.id, node.host, node.port, why="Connection refused")
+            if node.id in down
+            else replace(node, members=members, config=config)
+            for node in cluster()
+        ]
+        return wrong(nodes)[0].text
+
+    said = advice_without("node3")
+    assert "Kubernetes restarts it. If it stays down, `kubectl -n prod describe pod node3`" in said
+    assert "kubernetes.md#replace-a-lost-volume" in said
+    assert "`kubectl -n prod describe pod node2 node3`" in advice_without("node2", "node3")

@@ -95,7 +95,7 @@ def _reach(nodes: Sequence[NodeStatus], up: Sequence[NodeStatus]) -> Iterator[Fi
             when = f" since {SINCE}" if since else ""
             start = _how_to_start(node, up)
             if not is_outage:
-                start = f"{result}. {start}. {_if_corrupt(has_majority=has_majority)}"
+                start = f"{result}. {start}. {_if_corrupt(up, has_majority=has_majority)}"
             yield trouble("nodes", f"{node.id} is down{when}. {start}", since).about(node.id)
     # All nodes of a new cluster are recovering until its first leader has reached them.
     lacks_data = bool(intact and emptied) and 2 * len(voters - emptied) <= len(voters)
@@ -146,26 +146,44 @@ def _why_no_answer(node: NodeStatus) -> str:
     )
 
 
-def _how_to_start(node: NodeStatus, up: Sequence[NodeStatus]) -> str:
-    """Return the advice for starting a node that is down.
+def _start_command(up: Sequence[NodeStatus]) -> str:
+    """Return the setting `node.start_command` of any running node, because all nodes are started alike."""
+    return next((command for node in up if (command := node.config.get("node.start_command"))), "")
 
-    The command comes from the setting `node.start_command` of a running node, because all nodes are started
-    alike.
+
+def _kubectl(up: Sequence[NodeStatus]) -> str:
+    """Return `kubectl` with its options if the nodes are pods, or else an empty string.
+
+    The Helm chart sets `node.start_command` to `kubectl -n NAMESPACE delete pod {id}`.
     """
-    commands = [command for other in up if (command := other.config.get("node.start_command"))]
-    if commands:
-        return f"Start it with `{commands[0].replace('{id}', node.id)}`"
+    program, is_pod, _ = _start_command(up).partition(" delete pod ")
+    return program if is_pod else ""
+
+
+def _how_to_start(node: NodeStatus, up: Sequence[NodeStatus]) -> str:
+    """Return the advice for starting a node that is down."""
+    if kubectl := _kubectl(up):
+        return (
+            f"Kubernetes restarts it. If it stays down, `{kubectl} describe pod {node.id}` and "
+            f"`{kubectl} logs {node.id}` show why"
+        )
+    if command := _start_command(up):
+        return f"Start it with `{command.replace('{id}', node.id)}`"
     return f"Start ironkv-server on {node.host}"
 
 
-def _if_corrupt(*, has_majority: bool) -> str:
+def _if_corrupt(up: Sequence[NodeStatus], *, has_majority: bool) -> str:
     """Return the advice for a corrupt data directory. The running nodes do not know why a node has stopped.
 
     Emptying that directory is recommended only while a majority is intact, because otherwise it may hold the
     only copy of some writes.
     """
     remedy = "keep its data directory, and start the other nodes first"
-    if has_majority:
+    if _kubectl(up):
+        remedy = "keep its volume, and repair the other pods first"
+        if has_majority:
+            remedy = "replace its volume (docs/guides/kubernetes.md#replace-a-lost-volume)"
+    elif has_majority:
         remedy = "move its data directory away and start it again: it copies the data from the other nodes"
     return f"If it exits with status 70 because its journal or snapshot is corrupt, {remedy}"
 
@@ -179,6 +197,8 @@ def _most_are_down(up: Sequence[NodeStatus], missing: Sequence[str], voters: int
             "see docs/guides/repair.md#when-a-majority-is-lost-for-good"
         )
     start = f"Start {', '.join(missing)} with the existing data"
+    if kubectl := _kubectl(up):
+        start = f"Keep the volumes, and repair what `{kubectl} describe pod {' '.join(missing)}` reports"
     working = voters - len(missing)
     if not working:  # a standby exists for the loss of all voters
         return (
