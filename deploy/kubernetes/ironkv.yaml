@@ -12,9 +12,9 @@ metadata:
   name: ironkv-backup
   namespace: ironkv
   labels:
-    app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/name: ironkv
+    app.kubernetes.io/version: 0.10.0
   # Helm keeps the backups when it deletes the release.
 spec:
   accessModes: [ReadWriteOnce]
@@ -26,9 +26,9 @@ metadata:
   name: ironkv-backup
   namespace: ironkv
   labels:
-    app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/name: ironkv
+    app.kubernetes.io/version: 0.10.0
 spec:
   schedule: "17 3 * * *"
   concurrencyPolicy: Forbid
@@ -37,19 +37,21 @@ spec:
       backoffLimit: 3
       template:
         metadata:
-          # Other labels than the nodes have, so that their services and policies do not select this pod.
-          labels: {app.kubernetes.io/name: ironkv-backup, app.kubernetes.io/instance: ironkv}
+          labels:
+            app.kubernetes.io/instance: ironkv
+            app.kubernetes.io/name: ironkv-backup
         spec:
           restartPolicy: Never
           automountServiceAccountToken: false
           enableServiceLinks: false
           securityContext:
-            runAsNonRoot: true
-            runAsUser: 10001
-            runAsGroup: 10001
             fsGroup: 10001
             fsGroupChangePolicy: OnRootMismatch
-            seccompProfile: {type: RuntimeDefault}
+            runAsGroup: 10001
+            runAsNonRoot: true
+            runAsUser: 10001
+            seccompProfile:
+              type: RuntimeDefault
           containers:
             - name: backup
               image: registry.example/ironkv:0.10.0
@@ -61,8 +63,12 @@ spec:
                 - sh
                 - -euc
                 - |
-                  file=/backup/ironkv-$(date -u +%Y%m%dT%H%M%SZ).backup
-                  ironkv backup "$file" --leader --host ironkv.ironkv.svc
+                  trap 'exit 1' TERM
+                  back_up() {
+                    file=/backup/ironkv-$(date -u +%Y%m%dT%H%M%SZ).backup
+                    ironkv backup "$file" --leader --host ironkv.ironkv.svc
+                  }
+                  back_up
                   ironkv backup "$file" --verify
                   find /backup -maxdepth 1 -name 'ironkv-*.backup' ! -path "$file" -mtime +14 -delete
               resources:
@@ -71,8 +77,10 @@ spec:
                   memory: 256Mi
               securityContext:
                 allowPrivilegeEscalation: false
+                capabilities:
+                  drop:
+                  - ALL
                 readOnlyRootFilesystem: true
-                capabilities: {drop: [ALL]}
               volumeMounts:
                 - {name: backup, mountPath: /backup}
                 - {name: tmp, mountPath: /tmp}
@@ -80,39 +88,86 @@ spec:
             - {name: backup, persistentVolumeClaim: {claimName: ironkv-backup}}
             - {name: tmp, emptyDir: {}}
 ---
+# Makes the first backup, and does nothing if the volume has one.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  # The pod of a job cannot change, so another pod needs another name.
+  name: ironkv-first-backup-b943e8
+  namespace: ironkv
+  labels:
+    app.kubernetes.io/instance: ironkv
+    app.kubernetes.io/name: ironkv
+    app.kubernetes.io/version: 0.10.0
+    ironkv/job: first-backup
+spec:
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/instance: ironkv
+        app.kubernetes.io/name: ironkv-backup
+    spec:
+      restartPolicy: Never
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: backup
+          image: registry.example/ironkv:0.10.0
+          imagePullPolicy: IfNotPresent
+          env:
+            - name: IRONKV_PASSWORD
+              valueFrom: {secretKeyRef: {name: ironkv, key: password}}
+          command:
+            - sh
+            - -euc
+            - |
+              trap 'exit 1' TERM
+              back_up() {
+                file=/backup/ironkv-$(date -u +%Y%m%dT%H%M%SZ).backup
+                ironkv backup "$file" --leader --host ironkv.ironkv.svc
+              }
+              set -- /backup/ironkv-*.backup
+              if [ -e "$1" ]; then echo "the volume has a backup already"; exit; fi
+              until back_up; do echo "trying again in 5 seconds"; sleep 5; done
+              ironkv backup "$file" --verify
+          resources:
+            requests:
+              cpu: 100m
+              memory: 256Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+          volumeMounts:
+            - {name: backup, mountPath: /backup}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: backup, persistentVolumeClaim: {claimName: ironkv-backup}}
+        - {name: tmp, emptyDir: {}}
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: ironkv
+  name: ironkv-members
   namespace: ironkv
   labels:
-    app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/name: ironkv
+    app.kubernetes.io/version: 0.10.0
 data:
   ironkv-0.toml: |
-    # Settings of pod ironkv-0, which gets its name from IRONKV_NODE_ID.
-
-    [audit]
-    file = "audit.log"
-
+    # The place of pod ironkv-0 in the cluster. The other settings are arguments in the StatefulSet.
     [cluster]
-    enabled = true
-    name = "ironkv"
-    secret_file = "/etc/ironkv/secret/cluster-secret"
-
-    [http]
-    bind = "0.0.0.0"
-    port = 8379
-    tls = false
-
-    [log]
-    format = "json"
-
-    [server]
-    bind = "0.0.0.0"
-    on_follower_write = "forward"
-    port = 6379
 
     [[cluster.nodes]]
     id = "ironkv-0"
@@ -135,28 +190,8 @@ data:
     cluster_port = 6380
     http_port = 8379
   ironkv-1.toml: |
-    # Settings of pod ironkv-1, which gets its name from IRONKV_NODE_ID.
-
-    [audit]
-    file = "audit.log"
-
+    # The place of pod ironkv-1 in the cluster. The other settings are arguments in the StatefulSet.
     [cluster]
-    enabled = true
-    name = "ironkv"
-    secret_file = "/etc/ironkv/secret/cluster-secret"
-
-    [http]
-    bind = "0.0.0.0"
-    port = 8379
-    tls = false
-
-    [log]
-    format = "json"
-
-    [server]
-    bind = "0.0.0.0"
-    on_follower_write = "forward"
-    port = 6379
 
     [[cluster.nodes]]
     id = "ironkv-0"
@@ -179,28 +214,8 @@ data:
     cluster_port = 6380
     http_port = 8379
   ironkv-2.toml: |
-    # Settings of pod ironkv-2, which gets its name from IRONKV_NODE_ID.
-
-    [audit]
-    file = "audit.log"
-
+    # The place of pod ironkv-2 in the cluster. The other settings are arguments in the StatefulSet.
     [cluster]
-    enabled = true
-    name = "ironkv"
-    secret_file = "/etc/ironkv/secret/cluster-secret"
-
-    [http]
-    bind = "0.0.0.0"
-    port = 8379
-    tls = false
-
-    [log]
-    format = "json"
-
-    [server]
-    bind = "0.0.0.0"
-    on_follower_write = "forward"
-    port = 6379
 
     [[cluster.nodes]]
     id = "ironkv-0"
@@ -229,14 +244,14 @@ metadata:
   name: ironkv
   namespace: ironkv
   labels:
-    app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/name: ironkv
+    app.kubernetes.io/version: 0.10.0
 spec:
   podSelector:
     matchLabels:
       app.kubernetes.io/name: ironkv
-      app.kubernetes.io/instance: ironkv
+      app.kubernetes.io/instance: "ironkv"
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: redis}, {port: http}]
@@ -245,7 +260,7 @@ spec:
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: ironkv
-              app.kubernetes.io/instance: ironkv
+              app.kubernetes.io/instance: "ironkv"
 ---
 # One node at a time, because the loss of two of three nodes would stop the cluster.
 apiVersion: policy/v1
@@ -254,15 +269,136 @@ metadata:
   name: ironkv
   namespace: ironkv
   labels:
-    app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/name: ironkv
+    app.kubernetes.io/version: 0.10.0
 spec:
   maxUnavailable: 1
   selector:
     matchLabels:
       app.kubernetes.io/name: ironkv
-      app.kubernetes.io/instance: ironkv
+      app.kubernetes.io/instance: "ironkv"
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: ironkv-proxy
+  namespace: ironkv
+  labels:
+    app.kubernetes.io/instance: ironkv
+    app.kubernetes.io/name: ironkv
+    app.kubernetes.io/version: 0.10.0
+spec:
+  replicas: 2
+  strategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}
+  selector:
+    matchLabels: {"app.kubernetes.io/instance":"ironkv","app.kubernetes.io/name":"ironkv-proxy"}
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/instance: ironkv
+        app.kubernetes.io/name: ironkv-proxy
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      affinity:
+        podAntiAffinity:
+          # Keep the proxies away from the nodes and from each other, so that one failed machine takes down only one of them.
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: ironkv
+                    app.kubernetes.io/instance: "ironkv"
+            - weight: 50
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {"app.kubernetes.io/instance":"ironkv","app.kubernetes.io/name":"ironkv-proxy"}
+      containers:
+        - name: proxy
+          image: registry.example/ironkv:0.10.0
+          imagePullPolicy: IfNotPresent
+          command: [ironkv, proxy]
+          args:
+            - --bind=0.0.0.0
+            - --http-bind=0.0.0.0
+            - --http-port=8379
+            - --log-format=json
+            - --fail-fast-port=6380
+            # Only the founders, so that a change of `replicas` does not restart the proxy. It learns the other members.
+            # The service leads to a node while the founders are down, as the only founder of a restored release may be.
+            # With the addresses of the second shard, the proxy can also start while the first shard is down.
+            - ironkv-0.ironkv-nodes.ironkv.svc:6379
+            - ironkv-1.ironkv-nodes.ironkv.svc:6379
+            - ironkv-2.ironkv-nodes.ironkv.svc:6379
+            - ironkv.ironkv.svc:6379
+          ports:
+            - {name: redis, containerPort: 6379}
+            - {name: redis-fail-fast, containerPort: 6380}
+            - {name: http, containerPort: 8379}
+          livenessProbe:
+            httpGet: {path: /livez, port: http}
+            initialDelaySeconds: 10
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 2
+          resources:
+            limits:
+              memory: 1Gi
+            requests:
+              cpu: 250m
+              memory: 128Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: ironkv-proxy
+  namespace: ironkv
+  labels:
+    app.kubernetes.io/instance: ironkv
+    app.kubernetes.io/name: ironkv
+    app.kubernetes.io/version: 0.10.0
+spec:
+  selector: {"app.kubernetes.io/instance":"ironkv","app.kubernetes.io/name":"ironkv-proxy"}
+  ports:
+    - {name: redis, port: 6379, targetPort: redis}
+    - {name: redis-fail-fast, port: 6380, targetPort: redis-fail-fast}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: ironkv-proxy
+  namespace: ironkv
+  labels:
+    app.kubernetes.io/instance: ironkv
+    app.kubernetes.io/name: ironkv
+    app.kubernetes.io/version: 0.10.0
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {"app.kubernetes.io/instance":"ironkv","app.kubernetes.io/name":"ironkv-proxy"}
 ---
 apiVersion: v1
 kind: Service
@@ -270,14 +406,14 @@ metadata:
   name: ironkv
   namespace: ironkv
   labels:
-    app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/name: ironkv
+    app.kubernetes.io/version: 0.10.0
 spec:
   type: ClusterIP
   selector:
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/instance: ironkv
+    app.kubernetes.io/instance: "ironkv"
   ports:
     - {name: redis, port: 6379, targetPort: redis}
 ---
@@ -288,16 +424,16 @@ metadata:
   name: ironkv-nodes
   namespace: ironkv
   labels:
-    app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.10.0"
+    app.kubernetes.io/name: ironkv
+    app.kubernetes.io/version: 0.10.0
     ironkv/scrape: "true"
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/instance: ironkv
+    app.kubernetes.io/instance: "ironkv"
   ports:
     - {name: redis, port: 6379, targetPort: redis}
     - {name: cluster, port: 6380, targetPort: cluster}
@@ -309,10 +445,12 @@ metadata:
   name: ironkv
   namespace: ironkv
   labels:
-    app.kubernetes.io/name: ironkv
     app.kubernetes.io/instance: ironkv
-    app.kubernetes.io/version: "0.10.0"
-  annotations: {ironkv/volume-size: "20Gi"}
+    app.kubernetes.io/name: ironkv
+    app.kubernetes.io/version: 0.10.0
+  annotations:
+    ironkv/volume-size: "20Gi"
+    ironkv/pod-checksum: "099a0a18f6b6"
 spec:
   serviceName: ironkv-nodes
   replicas: 3
@@ -325,41 +463,53 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: ironkv
-      app.kubernetes.io/instance: ironkv
+      app.kubernetes.io/instance: "ironkv"
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: ironkv
         app.kubernetes.io/instance: ironkv
-        app.kubernetes.io/version: "0.10.0"
+        app.kubernetes.io/name: ironkv
       annotations:
-        # The checksum omits the list of nodes, so that adding a node does not restart the others.
-        checksum/config: ea437ccfa65a476c88cb882fab25c7002af102835c8388c377253e2740ab9453
+        kubectl.kubernetes.io/default-container: ironkv
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       # A node needs about two seconds to hand the leadership over and send pending replies. The rest allows for a slow disk.
       terminationGracePeriodSeconds: 30
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels:
-                  app.kubernetes.io/name: ironkv
-                  app.kubernetes.io/instance: ironkv
+          - labelSelector:
+              matchLabels:
+                app.kubernetes.io/instance: ironkv
+                app.kubernetes.io/name: ironkv
+            topologyKey: kubernetes.io/hostname
       containers:
         - name: ironkv
           image: registry.example/ironkv:0.10.0
           imagePullPolicy: IfNotPresent
-          args: ["--config", "/etc/ironkv/nodes/$(IRONKV_NODE_ID).toml"]
+          args:
+            - --config=/etc/ironkv/nodes/$(IRONKV_NODE_ID).toml
+            - "--audit.file=audit.log"
+            - "--cluster.enabled=true"
+            - "--cluster.name=ironkv"
+            - "--cluster.secret_file=/etc/ironkv/secret/cluster-secret"
+            - "--http.bind=0.0.0.0"
+            - "--http.port=8379"
+            - "--http.tls=false"
+            - "--log.format=json"
+            - "--node.start_command=kubectl -n ironkv delete pod {id}"
+            - "--server.bind=0.0.0.0"
+            - "--server.on_follower_write=forward"
+            - "--server.port=6379"
           env:
             - name: IRONKV_NODE_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -404,8 +554,10 @@ spec:
               memory: 1Gi
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
@@ -413,7 +565,7 @@ spec:
             - {name: secret, mountPath: /etc/ironkv/secret, readOnly: true}
       volumes:
         - {name: tmp, emptyDir: {}}
-        - {name: config, configMap: {name: ironkv}}
+        - {name: config, configMap: {name: ironkv-members}}
         - name: secret
           secret:
             secretName: ironkv

@@ -1,10 +1,11 @@
 """Helm chart, rendered by Helm itself as a library.
 
-`python -m tests.deploy.chart` writes deploy/kubernetes/ironkv.yaml again.
+`python -m tests.deploy.chart` writes the chart's values.schema.json and deploy/kubernetes/ironkv.yaml again.
 """
 
 from __future__ import annotations
 
+import json
 import os
 from pathlib import Path
 from typing import Any, Final
@@ -25,6 +26,43 @@ HEAD: Final = """\
 #     --from-literal=http-token="$(openssl rand -hex 32)"
 #   sed "s,registry.example,YOUR-REGISTRY," deploy/kubernetes/ironkv.yaml | kubectl apply -f -
 """
+SCHEMA: Final = CHART / "values.schema.json"
+TEXT_OR_NUMBER: Final = {"type": ["string", "number"]}
+"""Helm turns `--set auth.password=1234` into a number."""
+RULES: Final[dict[str, Any]] = {
+    "onFollowerWrite": {"enum": ["forward", "redirect", "readonly", "reject"]},
+    "antiAffinity": {"enum": ["required", "preferred"]},
+    "tls.authClients": {"enum": ["no", "optional", "yes"]},
+    "settings": {"type": "object", "additionalProperties": {"type": "object"}},
+    "auth.users": {
+        "type": "object",
+        "propertyNames": {"pattern": "^[a-z0-9]([a-z0-9-]*[a-z0-9])?$", "not": {"const": "default"}},
+        "additionalProperties": {"type": "string"},
+    },
+    **dict.fromkeys(("image.tag", "auth.password", "auth.httpToken", "restore.at"), TEXT_OR_NUMBER),
+}
+"""Schemas of the values whose default does not say what is allowed."""
+OF_KUBERNETES: Final = ("resources", "podSecurityContext", "securityContext")
+"""Names of the maps that Kubernetes checks, and that may have other keys than their defaults."""
+
+
+def schema_of(default: object, path: str) -> dict[str, Any]:
+    """Return the JSON schema of one value, given its default and its name, such as `backup.enabled`."""
+    if path in RULES:
+        return RULES[path]
+    if isinstance(default, dict) and default and path.rpartition(".")[2] not in OF_KUBERNETES:
+        known = {key: schema_of(value, f"{path}.{key}".lstrip(".")) for key, value in default.items()}
+        return {"type": "object", "additionalProperties": False, "properties": known}
+    types = {bool: "boolean", int: "integer", str: "string", list: "array", dict: "object"}
+    return {"type": types[type(default)]}
+
+
+def schema() -> str:
+    """Return the expected text of values.schema.json."""
+    whole = schema_of(yaml.safe_load((CHART / "values.yaml").read_text()), "")
+    # A chart that has this one as a dependency passes these two.
+    whole["properties"] |= {"global": {"type": "object"}, "enabled": {"type": "boolean"}}
+    return json.dumps({"$schema": "http://json-schema.org/draft-07/schema#", **whole}, indent=2) + "\n"
 
 
 def helm() -> Any:
@@ -36,10 +74,12 @@ def helm() -> Any:
     return pytest.importorskip("helm_python", reason="no helm-python-sdk for this machine")
 
 
-def rendered(values: dict[str, Any], name: str = "ironkv", namespace: str = "ironkv") -> dict[str, str]:
+def rendered(
+    values: dict[str, Any], name: str = "ironkv", namespace: str = "ironkv", chart: Path = CHART
+) -> dict[str, str]:
     """Return the manifests by template, without empty ones and without the notes."""
-    with helm().Chart.load(CHART) as chart:
-        texts: dict[str, str] = chart.render(values, name=name, namespace=namespace)
+    with helm().Chart.load(chart) as loaded:
+        texts: dict[str, str] = loaded.render(values, name=name, namespace=namespace)
     return {
         path: text
         for path, text in sorted(texts.items())
@@ -51,7 +91,7 @@ def yaml_of(text: str) -> list[Any]:
     return list(yaml.safe_load_all(text)) or [None]
 
 
-def objects(values: dict[str, Any], **how: str) -> list[dict[str, Any]]:
+def objects(values: dict[str, Any], **how: Any) -> list[dict[str, Any]]:
     """Return all objects that Kubernetes receives from the chart."""
     return [each for text in rendered(values, **how).values() for each in yaml_of(text)]
 
@@ -65,4 +105,5 @@ def plain() -> str:
 
 
 if __name__ == "__main__":
+    SCHEMA.write_text(schema())
     PLAIN.write_text(plain())

@@ -11,8 +11,8 @@ from urllib.parse import urlsplit
 
 RESOURCES: Final = {
     "v1": {"secrets": "Secret", "configmaps": "ConfigMap", "services": "Service",
-           "persistentvolumeclaims": "PersistentVolumeClaim"},
-    "apps/v1": {"statefulsets": "StatefulSet"},
+           "persistentvolumeclaims": "PersistentVolumeClaim", "pods": "Pod"},
+    "apps/v1": {"statefulsets": "StatefulSet", "deployments": "Deployment"},
     "batch/v1": {"cronjobs": "CronJob", "jobs": "Job"},
     "networking.k8s.io/v1": {"networkpolicies": "NetworkPolicy"},
     "policy/v1": {"poddisruptionbudgets": "PodDisruptionBudget"},

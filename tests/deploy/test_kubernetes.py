@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -15,10 +16,11 @@ import yaml
 from ironkv.cli.__main__ import main
 from ironkv.cli.parser import parse
 from ironkv.config import sources
+from ironkv.config.settings import ConfigError, Settings
 from ironkv.node.http.auth import PROBES
 from ironkv.system import cgroups
 from ironkv.testing import Server
-from tests.deploy.chart import CHART, PLAIN, helm, objects, plain
+from tests.deploy.chart import CHART, PLAIN, SCHEMA, helm, objects, plain, schema
 from tests.deploy.test_deploy import image_environment
 
 REQUIRED: dict[str, Any] = {
@@ -45,6 +47,11 @@ EVERYTHING: dict[str, Any] = {
     "tolerations": [{"key": "db", "operator": "Exists", "effect": "NoSchedule"}],
     "priorityClassName": "database",
     "podAnnotations": {"example.com/owner": "us"},
+    "commonLabels": {"team": "shop"},
+    "podLabels": {"tier": "data"},
+    "affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [
+        {"weight": 1, "preference": {"matchExpressions": [{"key": "fast", "operator": "Exists"}]}},
+    ]}},
     "service": {"type": "LoadBalancer", "annotations": {"a": "b"}},
     "backup": {"enabled": True, "storageClass": "slow"},
     "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
@@ -62,6 +69,36 @@ def one(found: list[dict[str, Any]], kind: str) -> dict[str, Any]:
     return it
 
 
+def named(found: list[dict[str, Any]], kind: str, name: str) -> dict[str, Any]:
+    return one([each for each in found if each["metadata"]["name"] == name], kind)
+
+
+def pods_of(found: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the templates of all pods."""
+    specs = [each.get("spec", {}) for each in found]
+    specs = [spec["jobTemplate"]["spec"] if "jobTemplate" in spec else spec for spec in specs]
+    return [spec["template"] for spec in specs if "template" in spec]
+
+
+def settings_of(
+    found: list[dict[str, Any]], pod: str, folder: Path, files: list[dict[str, Any]] | None = None
+) -> Settings:
+    """Load the settings as a pod does. `files` has the ConfigMap, if that is of another revision."""
+    name = pod.rpartition("-")[0]
+    spec = named(found, "StatefulSet", name)["spec"]["template"]["spec"]
+    container = spec["containers"][0]
+    assert {"name": "config", "mountPath": "/etc/ironkv/nodes", "readOnly": True} in container["volumeMounts"]
+    (volume,) = (each for each in spec["volumes"] if each["name"] == "config")
+    for file, text in named(files or found, "ConfigMap", volume["configMap"]["name"])["data"].items():
+        (folder / file).write_text(text)
+    arguments = [
+        each.replace("/etc/ironkv/nodes", str(folder)).replace("$(IRONKV_NODE_ID)", pod)
+        for each in container["args"]
+    ]
+    given = {**image_environment(), "IRONKV_NODE_ID": pod, "IRONKV_SERVER_REQUIREPASS": "x"}
+    return sources.load(arguments, given)
+
+
 def test_chart_passes_helm_lint() -> None:
     told = helm().lint(CHART)
     assert told["errors"] == []
@@ -77,10 +114,14 @@ def test_manifests_match_the_kubernetes_schemas(version: str, values: dict[str, 
     for each in objects(values):
         if each["kind"] not in CUSTOM:
             kubernetes_validate.validate(each, version, strict=True)
-    wrong = one(objects(values), "PodDisruptionBudget")
+    wrong = named(objects(values), "PodDisruptionBudget", "ironkv")
     wrong["spec"]["maxUnavailible"] = 1
     with pytest.raises(kubernetes_validate.ValidationError):
         kubernetes_validate.validate(wrong, version, strict=True)
+
+
+def test_schema_has_the_values_of_the_chart() -> None:
+    assert SCHEMA.read_text() == schema(), "python -m tests.deploy.chart"
 
 
 def test_plain_manifests_equal_those_of_the_chart() -> None:
@@ -91,18 +132,13 @@ def test_plain_manifests_equal_those_of_the_chart() -> None:
 def test_each_pod_is_a_node_of_the_cluster(values: dict[str, Any], tmp_path: Path) -> None:
     found = objects(values, name="shop", namespace="prod")
     stateful = one(found, "StatefulSet")
-    name, (container,) = stateful["metadata"]["name"], stateful["spec"]["template"]["spec"]["containers"]
+    name = stateful["metadata"]["name"]
     assert name == "shop-ironkv"
-    toml = tmp_path / "pod.toml"
-    files = one(found, "ConfigMap")["data"]
-    assert container["args"] == ["--config", "/etc/ironkv/nodes/$(IRONKV_NODE_ID).toml"]
-    assert {"name": "config", "mountPath": "/etc/ironkv/nodes", "readOnly": True} in container["volumeMounts"]
     assert stateful["spec"]["replicas"] == values.get("replicas", 3)
     for number in range(stateful["spec"]["replicas"]):
         pod = f"{name}-{number}"
-        toml.write_text(files[f"{pod}.toml"])
-        given = {**image_environment(), "IRONKV_NODE_ID": pod, "IRONKV_SERVER_REQUIREPASS": "x"}
-        settings = sources.load(["--config", str(toml)], given)
+        settings = settings_of(found, pod, tmp_path)
+        assert settings.node.start_command == "kubectl -n prod delete pod {id}", "the doctor knows this form"
         assert settings.node.data_dir == "/data"
         assert (settings.server.port, settings.cluster.port, settings.http.port) == (6379, 6380, 8379)
         assert settings.cluster.secret_file == "/etc/ironkv/secret/cluster-secret"
@@ -132,17 +168,18 @@ def test_ports_selectors_and_volumes_match(values: dict[str, Any]) -> None:
     headless = services.pop(stateful["serviceName"])
     assert headless["spec"]["clusterIP"] == "None"
     assert headless["spec"]["publishNotReadyAddresses"], "they meet before they are ready"
-    (client,) = services.values()
+    assert services.keys() == {"ironkv", "ironkv-proxy"}
+    client = services["ironkv"]
     for service in (headless, client):
         assert service["spec"]["selector"].items() <= labels.items()
         assert all(port["targetPort"] in ports for port in service["spec"]["ports"])
     for selector in (
         stateful["selector"],
-        one(found, "PodDisruptionBudget")["spec"]["selector"],
+        named(found, "PodDisruptionBudget", "ironkv")["spec"]["selector"],
         one(found, "NetworkPolicy")["spec"]["podSelector"],
     ):
         assert selector["matchLabels"].items() <= labels.items()
-    assert one(found, "PodDisruptionBudget")["spec"]["maxUnavailable"] == 1
+    assert named(found, "PodDisruptionBudget", "ironkv")["spec"]["maxUnavailable"] == 1
     for kind in ("liveness", "readiness"):
         probe = container[f"{kind}Probe"]["httpGet"]
         assert probe["path"] in PROBES, "they have no token"
@@ -156,7 +193,7 @@ def test_ports_selectors_and_volumes_match(values: dict[str, Any]) -> None:
 
 
 def test_secrets_can_be_supplied() -> None:
-    given = one(objects(REQUIRED), "Secret")["data"]
+    given = named(objects(REQUIRED), "Secret", "ironkv")["data"]
     assert {key: base64.b64decode(text).decode() for key, text in given.items()} == {
         "password": "clients", "cluster-secret": "secret of the nodes", "http-token": "console"
     }  # fmt: skip
@@ -175,12 +212,15 @@ def test_secrets_can_be_supplied() -> None:
         (REQUIRED | {"restore": {"from": "s3://b/p"}}, r"restore\.from restores into a single node"),
         (REQUIRED | {"replicas": 1}, r"replicas \(1\) is less than founders \(3\)"),
         ({**REQUIRED, "proxy": {"enabled": True, "failFastPort": 6379}}, "failFastPort must be a port"),
-        ({**REQUIRED, "proxy": {"enabled": True, "failFastPort": True}}, "failFastPort must be a port"),
+        ({**REQUIRED, "proxy": {"enabled": True, "failFastPort": True}}, "failFastPort.*want integer"),
+        (REQUIRED | {"backup": {"enable": True}}, "backup.*'enable' not allowed"),
+        (REQUIRED | {"replicaCount": 5}, "'replicaCount' not allowed"),
+        (REQUIRED | {"antiAffinity": "soft"}, "antiAffinity.*must be one of"),
     ],
 )
 def test_values_that_would_break_a_cluster_are_refused(values: dict[str, Any], reason: str) -> None:
     """Outside Kubernetes, each rendering would change a random secret: GitOps would cut the nodes off."""
-    with pytest.raises(helm().HelmRenderError, match=reason):
+    with pytest.raises(helm().HelmError, match=reason):
         objects(values)
 
 
@@ -191,9 +231,7 @@ def test_memory_limit_of_the_pod_sets_maxmemory(monkeypatch: pytest.MonkeyPatch,
     assert container["resources"]["limits"] == {"memory": "8Gi"}
     monkeypatch.setattr(cgroups, "memory_limit", lambda: 8 << 30)  # as the kubelet sets it for 8Gi
     monkeypatch.setattr(cgroups, "machine_bytes", lambda: 64 << 30)
-    toml = tmp_path / "pod.toml"
-    toml.write_text(one(found, "ConfigMap")["data"]["ironkv-0.toml"])
-    settings = sources.load(["--config", str(toml)], {**image_environment(), "IRONKV_NODE_ID": "ironkv-0"})
+    settings = settings_of(found, "ironkv-0", tmp_path)
     assert settings.limits.maxmemory == (4 << 30) - cgroups.PROCESS_BYTES
 
 
@@ -217,14 +255,14 @@ def test_single_founder_joins_once_there_are_other_nodes() -> None:
     assert all('join = "ironkv.ironkv.svc:6379"' in file for file in more.values())
 
 
-def test_restored_cluster_keeps_its_archive_and_its_nodes_expect_the_uploads() -> None:
+def test_restored_cluster_keeps_its_archive_and_its_nodes_expect_the_uploads(tmp_path: Path) -> None:
     values = {"founders": 1, "replicas": 1, "restore": {"from": "s3://b/p", "history": "0123456789abcdef"}}
     found = objects(REQUIRED | values | {"archive": {"url": "s3://b/p"}})
-    assert one(found, "Deployment")
+    assert named(found, "Deployment", "ironkv-archive")
     (restoring,) = one(found, "StatefulSet")["spec"]["template"]["spec"]["initContainers"]
     assert "--history=0123456789abcdef" in restoring["command"]
-    (settings,) = one(found, "ConfigMap")["data"].values()
-    assert 'uploader = "external"\nurl = "s3://b/p"' in settings
+    archive = settings_of(found, "ironkv-0", tmp_path).archive
+    assert (archive.uploader, archive.url) == ("external", "s3://b/p")
 
 
 def test_restore_from_an_archive_needs_no_volume() -> None:
@@ -306,6 +344,7 @@ def test_the_proxy_is_a_deployment_of_its_own(values: dict[str, Any]) -> None:
     (container,) = pod["spec"]["containers"]
     options = parse([*container["command"][1:], *container["args"]])
     assert options.nodes[0] == ("ironkv-0.ironkv-nodes.ironkv.svc", 6379)
+    assert options.nodes[-1] == ("ironkv.ironkv.svc", 6379), "for a start while the founders are down"
     assert options.failover_timeout == 30
     has_tls = "tls" in options
     assert has_tls == (options.tls_port == 6379) == ("volumes" in pod["spec"]) == (values is EVERYTHING)
@@ -333,7 +372,107 @@ def test_the_proxy_knows_a_second_shard_in_case_the_first_is_down() -> None:
     (container,) = one(found, "Deployment")["spec"]["template"]["spec"]["containers"]
     options = parse([*container["command"][1:], *container["args"]])
     assert [host for host, _ in options.nodes] == [
-        f"{shard}-{number}.{shard}-nodes.ironkv.svc"
+        f"{name}.ironkv.svc"
         for shard in ("ironkv", "ironkv-shard2")
-        for number in range(3)
+        for name in (*(f"{shard}-{number}.{shard}-nodes" for number in range(3)), shard)
     ]
+
+
+def test_misspelled_setting_reaches_only_the_replaced_pods(tmp_path: Path) -> None:
+    before = objects(REQUIRED)
+    after = objects(REQUIRED | {"settings": {"limits": {"maxclient": 5}}})
+    with pytest.raises(ConfigError, match="maxclient"):
+        settings_of(after, "ironkv-2", tmp_path)
+    assert settings_of(before, "ironkv-0", tmp_path, files=after).cluster.enabled
+
+
+def test_version_with_a_digest_makes_valid_labels_and_restarts_no_pod(tmp_path: Path) -> None:
+    """Flux appends the commit to the version of a chart from Git."""
+    chart = shutil.copytree(CHART, tmp_path / "ironkv")
+    about = yaml.safe_load((CHART / "Chart.yaml").read_text())
+    (chart / "Chart.yaml").write_text(yaml.safe_dump(about | {"version": f"{about['version']}+3f2a9c1"}))
+    found = objects(EVERYTHING, chart=chart)
+    assert {each["metadata"]["labels"]["helm.sh/chart"] for each in found} == {
+        f"ironkv-{about['version']}_3f2a9c1"
+    }
+    assert pods_of(found) == pods_of(objects(EVERYTHING))
+
+
+def test_certificate_has_the_full_names_of_the_services() -> None:
+    names = one(objects(EVERYTHING | {"clusterDomain": "k8s.example"}), "Certificate")["spec"]["dnsNames"]
+    for service in ("ironkv", "ironkv-proxy", "*.ironkv-nodes"):
+        assert {f"{service}.ironkv.svc", f"{service}.ironkv.svc.k8s.example"} <= {*names}
+
+
+@pytest.mark.parametrize("restore", ["", "s3://b/p"])
+def test_all_pods_get_the_common_labels_and_contexts_and_all_jobs_follow_the_nodes(restore: str) -> None:
+    more = {
+        "shards": 2, "founders": 1, "onFollowerWrite": "redirect", "restore": {"from": restore},
+        "archive": {"url": "s3://b/p", "verify": {"enabled": True}},
+        "podSecurityContext": {"runAsUser": 1234, "fsGroup": None}, "securityContext": {"privileged": False},
+    }  # fmt: skip
+    found = objects(EVERYTHING | more)
+    assert all(each["metadata"]["labels"]["team"] == "shop" for each in found)
+    assert len(pods_of(found)) == 8
+    for pod in pods_of(found):
+        labels = pod["metadata"]["labels"]
+        spec = pod["spec"]
+        assert labels["team"] == "shop"
+        assert ("tier" in labels) == (labels["app.kubernetes.io/name"] in ("ironkv", "ironkv-shard"))
+        assert spec["securityContext"].items() >= {"runAsUser": 1234, "runAsNonRoot": True}.items()
+        assert "fsGroup" not in spec["securityContext"]
+        assert spec["containers"][0]["securityContext"].keys() >= {"privileged", "capabilities"}
+        if labels["app.kubernetes.io/name"] != "ironkv-proxy":
+            assert spec["nodeSelector"] == EVERYTHING["nodeSelector"]
+            assert spec["tolerations"] == EVERYTHING["tolerations"]
+            assert spec["affinity"]["nodeAffinity"] == EVERYTHING["affinity"]["nodeAffinity"]
+
+
+def test_values_of_an_older_release_give_the_same_pods() -> None:
+    """With --reuse-values, Helm omits the defaults of all values that are newer than the release."""
+    newer = (
+        "allowDowntimeInRevision", "clusterDomain", "commonLabels", "affinity", "podLabels",
+        "extraContainers", "extraVolumes", "podSecurityContext", "securityContext",
+    )  # fmt: skip
+    assert objects(REQUIRED | dict.fromkeys(newer)) == objects(REQUIRED)
+
+
+def test_extra_containers_and_own_affinity() -> None:
+    container = {"name": "shipper", "image": "shipper"}
+    volume = {"name": "spool", "emptyDir": {}}
+    affinity: dict[str, Any] = {"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []}}
+    more = {"extraContainers": [container], "extraVolumes": [volume], "affinity": affinity}
+    found = objects(REQUIRED | more | {"proxy": {"affinity": affinity, "podLabels": {"tier": "proxy"}}})
+    node = one(found, "StatefulSet")["spec"]["template"]["spec"]
+    proxy = one(found, "Deployment")["spec"]["template"]
+    assert node["containers"][1:] == [container]
+    assert volume in node["volumes"]
+    assert node["affinity"] == proxy["spec"]["affinity"] == affinity
+    assert proxy["metadata"]["labels"]["tier"] == "proxy"
+
+
+@pytest.mark.parametrize(
+    ("values", "urls"),
+    [
+        ({}, ["redis://{}@ironkv-proxy.ironkv.svc:6379", "redis://{}@ironkv-proxy.ironkv.svc:6380"]),
+        ({"proxy": {"enabled": False}, "tls": {"enabled": True}}, ["rediss://{}@ironkv.ironkv.svc:6379"]),
+    ],
+)
+def test_a_secret_has_the_url(values: dict[str, Any], urls: list[str]) -> None:
+    auth = REQUIRED["auth"] | {"password": "a b+c@d/e"}
+    data = named(objects(REQUIRED | values | {"auth": auth}), "Secret", "ironkv-url")["data"]
+    assert {key: base64.b64decode(text).decode() for key, text in data.items()} == {
+        key: url.format("default:a%20b%2Bc%40d%2Fe")
+        for key, url in zip(("REDIS_URL", "REDIS_FAIL_FAST_URL"), urls, strict=False)
+    }
+
+
+def test_an_ordinary_job_uses_the_volume_of_the_backups_immediately() -> None:
+    """`helm --wait` waits for the claim before it runs hooks, and the claim may wait for its first pod."""
+    job = one(objects(REQUIRED | {"backup": {"enabled": True}}), "Job")
+    assert "annotations" not in job["metadata"]
+    assert job["spec"]["template"]["spec"]["volumes"][0]["persistentVolumeClaim"] == {
+        "claimName": "ironkv-backup"
+    }
+    other = one(objects(REQUIRED | {"backup": {"enabled": True, "verify": False}}), "Job")
+    assert other["metadata"]["name"] != job["metadata"]["name"], "Kubernetes cannot change the pod of a job"

@@ -61,10 +61,27 @@ class Installed:
         self.objects = api.objects
         self._connected = connected
 
-    def apply(self, **values: Any) -> None:
+    def apply(self, **values: Any) -> Any:
+        """Install or upgrade, and return Helm's description of the release."""
         action = self._connected.upgrade if SET in self.objects else self._connected.install
-        action(CHART, "ironkv", {**VALUES, "backup": {"enabled": True}, **values}, namespace="prod")
+        done = action(CHART, "ironkv", {**VALUES, "backup": {"enabled": True}, **values}, namespace="prod")
         self.objects[SET]["status"] = {}
+        return done
+
+    def uninstall(self) -> None:
+        self._connected.uninstall("ironkv")
+
+    def roll_back(self) -> None:
+        self._connected.rollback("ironkv", timeout=1)
+
+    def set_ready(self, *numbers: int) -> None:
+        """Report that these pods are ready, and that the others are not."""
+        self.objects[SET]["status"] = {"readyReplicas": len(numbers)}
+        for number in range(self.objects[SET]["spec"]["replicas"]):
+            self.objects[f"/api/v1/namespaces/prod/pods/ironkv-{number}"] = {
+                "apiVersion": "v1", "kind": "Pod", "metadata": {"name": f"ironkv-{number}"},
+                "status": {"conditions": [{"type": "Ready", "status": str(number in numbers)}]},
+            }  # fmt: skip
 
     def refuses(self, reason: str, **values: Any) -> None:
         with pytest.raises(helm().HelmError, match=reason):
@@ -142,3 +159,59 @@ def test_own_secret_must_keep_the_value_of_the_running_pods(release: Installed) 
     release.finish_rollout()
     release.apply(auth=auth)
     release.refuses("--cascade=orphan", auth=auth, persistence={"size": "40Gi"})
+
+
+def test_secrets_are_kept_with_the_volumes(release: Installed) -> None:
+    auth = {"users": {"shop": "~shop:* +@all"}}
+    release.apply(auth=auth)
+    first = release.secrets
+    release.uninstall()
+    release.apply(auth=auth)
+    assert release.secrets == first
+    url = base64.b64decode(release.objects[f"{SECRET}-url-shop"]["data"]["REDIS_URL"]).decode()
+    assert url == f"redis://shop:{first['password-shop']}@ironkv-proxy.prod.svc:6379"
+    release.apply()
+    assert release.secrets == first, "the pods that have not been replaced yet need the user's password"
+
+
+CHANGE = {"limits": {"maxclients": 500}}
+
+
+def test_upgrade_that_would_stop_the_writes_is_refused(release: Installed) -> None:
+    release.apply()
+    release.set_ready(1, 2)
+    release.refuses("only 2 of 3 pods .* restarts ironkv-2.* allowDowntimeInRevision=2", settings=CHANGE)
+    release.apply(settings=CHANGE, allowDowntimeInRevision=2)
+    release.set_ready(1, 2)
+    release.refuses("allowDowntimeInRevision=3", allowDowntimeInRevision=2)
+
+
+@pytest.mark.parametrize(
+    ("replicas", "ready", "settings"),
+    [(3, (1, 2), {}), (3, (0, 1), CHANGE), (3, (), CHANGE), (5, (1, 2, 3, 4), CHANGE), (1, (0,), CHANGE)],
+    ids=["no restart", "the last pod is down", "all are down", "one pod to spare", "single node"],
+)
+def test_harmless_upgrades_succeed_while_pods_are_down(
+    release: Installed, replicas: int, ready: tuple[int, ...], settings: dict[str, Any]
+) -> None:
+    release.apply(replicas=replicas, founders=1)
+    release.set_ready(*ready)
+    release.apply(replicas=replicas, founders=1, settings=settings)
+
+
+def test_notes_lead_to_the_proxy_and_out_of_a_stuck_rollout(release: Installed) -> None:
+    notes = release.apply()["notes"]
+    assert notes.startswith("Clients: ironkv-proxy.prod.svc:6379. Web processes use port 6380")
+    assert "the loss of a proxy's pod disconnects its clients" in notes
+    assert "kubectl -n prod delete pods --selector=" in release.apply()["notes"]
+
+
+def test_rollback_waits_for_the_check_of_the_members(release: Installed) -> None:
+    """Nothing runs the job here. tools/kubernetes-test runs it, with both outcomes."""
+    release.apply()
+    release.apply(replicas=5)
+    with pytest.raises(helm().HelmError):
+        release.roll_back()
+    assert release.objects[SET]["spec"]["replicas"] == 5
+    job = release.objects["/apis/batch/v1/namespaces/prod/jobs/ironkv-check-rollback"]
+    assert "for number in 3 4 " in job["spec"]["template"]["spec"]["containers"][0]["command"][-1]

@@ -8,7 +8,7 @@ import pytest
 
 from ironkv.cli.parser import parse
 from tests.deploy.chart import objects
-from tests.deploy.test_kubernetes import REQUIRED, of_kind, one
+from tests.deploy.test_kubernetes import REQUIRED, named, one
 
 ARCHIVE: dict[str, Any] = {
     "url": "s3://backups/shop",
@@ -31,9 +31,7 @@ def test_commands_are_valid_and_only_the_verification_has_the_private_key(archiv
     kubernetes_validate = pytest.importorskip("kubernetes_validate")
     is_full = archive is ARCHIVE
     found = objects({**REQUIRED, "archive": archive, "tls": {"enabled": is_full}})
-    (deployment,) = (
-        each for each in of_kind(found, "Deployment") if each["metadata"]["name"] == "ironkv-archive"
-    )
+    deployment = named(found, "Deployment", "ironkv-archive")
     job = one(found, "CronJob")
     for each in (deployment, job) * is_full:
         kubernetes_validate.validate(each, "1.25", strict=True)
@@ -53,7 +51,7 @@ def test_commands_are_valid_and_only_the_verification_has_the_private_key(archiv
 
 def test_uploader_can_start_from_the_service_of_any_shard() -> None:
     found = objects({**REQUIRED, "archive": PLAIN, "shards": 2, "onFollowerWrite": "redirect"})
-    (deployment,) = of_kind(found, "Deployment")
+    deployment = named(found, "Deployment", "ironkv-archive")
     running = parse(deployment["spec"]["template"]["spec"]["containers"][0]["command"][1:])
     assert running.node == [("ironkv-shard2.ironkv.svc", 6379)]
 

@@ -9,12 +9,10 @@ from typing import Any
 
 import pytest
 
-from ironkv.config import sources
 from ironkv.testing import ShardedCluster
 from tests.deploy.chart import CHART, helm, objects
 from tests.deploy.kubernetes_api import KubernetesApi
-from tests.deploy.test_deploy import image_environment
-from tests.deploy.test_kubernetes import CUSTOM, EVERYTHING, REQUIRED, of_kind, one
+from tests.deploy.test_kubernetes import CUSTOM, EVERYTHING, REQUIRED, of_kind, one, settings_of
 
 REDIRECT = {"onFollowerWrite": "redirect"}
 NAMES = ["ironkv", "ironkv-shard2", "ironkv-shard3"]
@@ -31,6 +29,10 @@ def script_of(job: dict[str, Any]) -> list[str]:
     return list(job["spec"]["template"]["spec"]["containers"][0]["command"])
 
 
+def job_that_adds(found: list[dict[str, Any]]) -> dict[str, Any]:
+    return one([each for each in found if "-add-shards-" in each["metadata"]["name"]], "Job")
+
+
 @pytest.fixture(scope="module")
 def found() -> list[dict[str, Any]]:
     return objects(EVERYTHING | REDIRECT | {"shards": 3})
@@ -45,14 +47,11 @@ def test_manifests_match_the_kubernetes_schemas(found: list[dict[str, Any]]) -> 
 
 
 def test_each_shard_is_a_cluster_whose_first_pod_leads(found: list[dict[str, Any]], tmp_path: Path) -> None:
-    files = {each["metadata"]["name"]: each["data"] for each in of_kind(found, "ConfigMap")}
-    assert [each["metadata"]["name"] for each in of_kind(found, "StatefulSet")] == [*files] == NAMES
+    assert [each["metadata"]["name"] for each in of_kind(found, "StatefulSet")] == NAMES
     certified = one(found, "Certificate")["spec"]["dnsNames"]
     for name in NAMES:
         for number in (0, 1, 4):
-            (toml := tmp_path / "pod.toml").write_text(files[name][f"{name}-{number}.toml"])
-            given = {**image_environment(), "IRONKV_NODE_ID": f"{name}-{number}"}
-            settings = sources.load(["--config", str(toml)], given)
+            settings = settings_of(found, f"{name}-{number}", tmp_path)
             assert (settings.cluster.name, settings.raft.priority) == (name, int(number == 0))
             assert (settings.raft.election_timeout_ms, settings.cluster.sharded) == (1000, True)
             assert settings.cluster.join == (f"{name}.ironkv.svc:6379" if number == 4 else "")
@@ -63,7 +62,7 @@ def test_each_shard_is_a_cluster_whose_first_pod_leads(found: list[dict[str, Any
 
 
 def test_selectors_match_one_shard_or_all(found: list[dict[str, Any]]) -> None:
-    templates = [*of_kind(found, "StatefulSet"), one(found, "Job")]
+    templates = [each for kind in ("StatefulSet", "Deployment", "Job") for each in of_kind(found, kind)]
     pods = {each["metadata"]["name"]: each["spec"]["template"]["metadata"]["labels"] for each in templates}
 
     def selected(selector: dict[str, Any]) -> list[str]:
@@ -171,7 +170,7 @@ def check_of_lowering(values: dict[str, Any]) -> dict[str, Any]:
         connected.install(CHART, "ironkv", values | {"shards": 3}, namespace="ironkv")
         with pytest.raises(library.HelmError, match="the job that adds shards still runs"):
             connected.upgrade(CHART, "ironkv", values, namespace="ironkv")
-        (job,) = (each for each in api.objects.values() if each["kind"] == "Job")
+        job = job_that_adds([*api.objects.values()])
         job["status"] = {"conditions": [{"type": "Complete", "status": "True"}]}
         release = connected.upgrade(CHART, "ironkv", values, namespace="ironkv", dry_run="server")
         with pytest.raises(library.HelmError, match="pre-upgrade hooks failed"):  # nothing runs the job here
@@ -185,7 +184,7 @@ def check_of_lowering(values: dict[str, Any]) -> dict[str, Any]:
 def test_jobs_add_a_shard_and_keep_it_until_it_is_removed(tmp_path: Path) -> None:
     """The test runs the jobs' scripts with other addresses and names."""
     values = REQUIRED | REDIRECT | {"backup": {"enabled": True}}
-    add = script_of(one(objects(values | {"shards": 2}), "Job"))
+    add = script_of(job_that_adds(objects(values | {"shards": 2})))
     check = script_of(check_of_lowering(values))
     with ShardedCluster(1, 1, parent=tmp_path) as cluster:
         first = cluster.nodes[0]
@@ -193,7 +192,7 @@ def test_jobs_add_a_shard_and_keep_it_until_it_is_removed(tmp_path: Path) -> Non
 
         def run(shell: str, options: str, script: str) -> subprocess.CompletedProcess[str]:
             script = script.replace("ironkv-shard2.ironkv.svc:6379", f"127.0.0.1:{second.port}")
-            script = script.replace("ironkv.ironkv.svc", f"127.0.0.1 --port={first.port}")
+            script = script.replace('"$service"', f"127.0.0.1 --port={first.port}")
             script = script.replace("ironkv-shard", "shard").replace(
                 "{ ironkv ", f"{{ {sys.executable} -m ironkv.cli "
             )

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
+import tomlkit
 
 from ironkv.admin.client.connection import ErrorReply, maps
 from ironkv.admin.local.nodes import Node, NodeFileSettings
@@ -32,9 +35,11 @@ class Release(NodeSet):
     def upgrade(self, replicas: int, founders: int) -> None:
         """Write the pods' files for this number of pods, and start the new pods."""
         values = {**REQUIRED, **self._values, "replicas": replicas, "founders": founders}
-        for name, text in sorted(one(objects(values), "ConfigMap")["data"].items()):
+        found = objects(values)
+        _, *arguments = one(found, "StatefulSet")["spec"]["template"]["spec"]["containers"][0]["args"]
+        for name, text in sorted(one(found, "ConfigMap")["data"].items()):
             path = self.directory / name
-            path.write_text(self._local(path.stem, text))
+            path.write_text(self._local(path.stem, _with_arguments(text, arguments)))
             if all(node.id != path.stem for node in self.nodes):
                 node = Node(
                     NodeFileSettings.read(path), self.directory, environment=self._environment(path.stem)
@@ -76,6 +81,18 @@ class Release(NodeSet):
         shutil.rmtree(node.data_dir)
         shutil.rmtree(f"{node.data_dir}.members", ignore_errors=True)  # a pod keeps only its volume
         node.start()
+
+
+def _with_arguments(text: str, arguments: list[str]) -> str:
+    """Add a pod's arguments to its file, from which `Node` learns the ports."""
+    tree = tomllib.loads(text)
+    for argument in arguments:
+        name, _, value = argument.removeprefix("--").partition("=")
+        section, key = name.split(".")
+        is_text = not (value.isdigit() or value in ("true", "false"))
+        tree.setdefault(section, {})[key] = value if is_text else json.loads(value)
+    members = tree["cluster"].pop("nodes")
+    return f"{tomlkit.dumps(tree)}\n{tomlkit.dumps({'cluster': {'nodes': members}})}"
 
 
 def _quietly(question: object) -> bool:

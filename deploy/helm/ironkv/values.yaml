@@ -1,4 +1,5 @@
 # All values of this chart. deploy/kubernetes/ironkv.yaml is this chart, rendered for `kubectl apply`.
+# Helm refuses any other value, by values.schema.json. `python -m tests.deploy.chart` writes both files from this one.
 
 image:
   # Required: the image in your registry, such as registry.example/ironkv. `tools/release` builds it.
@@ -14,6 +15,9 @@ replicas: 3
 # When you lower `replicas`, set this to the new number to confirm that you have removed the other nodes from the
 # cluster. Otherwise the chart refuses the upgrade.
 shrinkTo: 0
+# While a pod is down, the chart refuses an upgrade whose rollout would stop the writes. To upgrade anyway, set this to the
+# number in the error message. It is that of the new revision, so it has no effect on later upgrades.
+allowDowntimeInRevision: 0
 
 # Number of nodes that form the cluster at the first installation. Nodes that you add later join them. Never change it
 # for an existing release. For a single node, set this and `replicas` to 1. You may raise `replicas` once that node is ready.
@@ -27,13 +31,17 @@ shards: 1
 clusterName: ironkv
 # Default: the release's name, followed by the chart's name unless the release's name already contains it.
 fullnameOverride: ""
+# DNS domain of the Kubernetes cluster, for the names in the certificate.
+clusterDomain: cluster.local
+# Labels of all objects and all pods.
+commonLabels: {}
 
 # What a follower does with a write (server.on_follower_write). With `forward`, clients need not look for the leader, and
 # the service below connects them to any ready node. Others: redirect (for Redis Cluster clients), readonly (for Sentinel
 # clients), reject.
 onFollowerWrite: forward
 
-# More settings, as in config/default.toml, with one map for each section.
+# More settings, as in config/default.toml, with one map for each section. They become arguments of the nodes.
 #   settings:
 #     raft: {election_timeout_ms: 1000}
 #     limits: {maxclients: 20000}
@@ -52,6 +60,11 @@ auth:
   httpToken: ""
   # Set this to complete a rotation. It removes the old values, once all clients have the new ones (docs/guides/kubernetes.md).
   dropPrevious: false
+  # The initial ACL users besides `default`, each with its rules. The password of the user `shop` is under the key
+  # `password-shop` of the Secret, and is random unless you use existingSecret (docs/guides/kubernetes.md).
+  #   users:
+  #     shop: "~* &* +@all -@admin"
+  users: {}
 
 tls:
   # TLS for clients, between nodes, and for the HTTP port. No port then accepts unencrypted connections.
@@ -89,12 +102,33 @@ antiAffinity: required
 topologyKey: kubernetes.io/hostname
 nodeSelector: {}
 tolerations: []
+# More rules for the nodes. A podAntiAffinity here replaces that of antiAffinity. All jobs and the uploader of the archive
+# follow the nodeAffinity, nodeSelector and tolerations.
+affinity: {}
 priorityClassName: ""
+podLabels: {}
 podAnnotations: {}
+# More containers and volumes in the pod of each node, as in the spec of a pod.
+extraContainers: []
+extraVolumes: []
+
+# For all pods and containers of the chart. The defaults pass the restricted Pod Security Standard. Set a key to null to
+# remove it, such as runAsUser, runAsGroup and fsGroup on OpenShift.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
 
 service:
-  # The service for clients. It connects them to any ready node. Give these clients a timeout without retries, so that they
-  # leave a node that is cut off from the others (docs/guides/connect.md#when-the-leader-fails).
+  # The service for clients that do not use the proxy. It connects them to any ready node. Give these clients a
+  # timeout without retries, so that they leave a node that is cut off (docs/guides/connect.md#when-the-leader-fails).
   type: ClusterIP
   annotations: {}
 
@@ -102,7 +136,7 @@ proxy:
   # A Deployment of `ironkv proxy` behind the service <fullname>-proxy. The clients stay connected when a node fails. A
   # sidecar in the application's pod is better still (docs/guides/proxy.md). With TLS, the certificate must also be valid
   # for <fullname>-proxy.<namespace>.svc.
-  enabled: false
+  enabled: true
   replicas: 2
   # A second port of that service for web processes, beside 6379. In an outage, requests get CLUSTERDOWN there instead
   # of waiting (docs/guides/proxy.md). 0: none.
@@ -115,6 +149,9 @@ proxy:
     limits: {memory: 1Gi}
   nodeSelector: {}
   tolerations: []
+  # A podAntiAffinity here replaces the default, which prefers machines without nodes and without other proxies.
+  affinity: {}
+  podLabels: {}
   podAnnotations: {}
 
 # Only this chart's pods can reach the cluster port. Clients can reach the other two ports. This needs a network plugin
@@ -123,7 +160,7 @@ networkPolicy:
   enabled: true
 
 backup:
-  # A CronJob that writes backups of the leader to a separate volume.
+  # A CronJob that writes backups of the leader to a separate volume. A Job makes the first backup immediately.
   enabled: false
   schedule: "17 3 * * *"
   # Days after which backups are deleted. The newest backup always stays.

@@ -15,10 +15,6 @@ which the nodes accept as well. The result is kept in .Values, so that all templ
       {{- $old := get $there $key -}}
       {{- $previous := get $there (print "previous-" $key) -}}
       {{- $value := $given | default "" | toString | b64enc | default $old -}}
-      {{- /* A list is empty only without access to Kubernetes, as in `helm template`. Each run would then change the values. */ -}}
-      {{- if not (or $value (lookup "v1" "Secret" $.Release.Namespace "")) -}}
-        {{- fail "`helm template` cannot keep random passwords: create a Secret and set auth.existingSecret (values.yaml names its keys). To only check the chart, use --dry-run=server" -}}
-      {{- end -}}
       {{- if and $old (ne $value $old) -}}
         {{- if $auth.dropPrevious -}}
           {{- fail (printf "the running pods do not know the new %s, and need the old one until all have restarted: add --set auth.dropPrevious=false" $key) -}}
@@ -30,13 +26,43 @@ which the nodes accept as well. The result is kept in .Values, so that all templ
         {{- include "ironkv.mustBeRolledOut" $ -}}
         {{- $previous = "" -}}
       {{- end -}}
-      {{- $_ := set $data $key ($value | default (randAlphaNum 32 | b64enc)) -}}
+      {{- $_ := set $data $key (or $value (include "ironkv.randomSecret" $)) -}}
       {{- with $previous }}{{ $_ := set $data (print "previous-" $key) . }}{{ end -}}
+    {{- end -}}
+    {{- /* The password of a user stays if auth.users loses that user, because the cluster and the old pods still have it. */ -}}
+    {{- range $key, $value := $there -}}
+      {{- if hasPrefix "password-" $key }}{{ $_ := set $data $key $value }}{{ end -}}
+    {{- end -}}
+    {{- range $user, $_ := $auth.users -}}
+      {{- $key := print "password-" $user -}}
+      {{- $_ := set $data $key (or (get $there $key) (include "ironkv.randomSecret" $)) -}}
     {{- end -}}
   {{- end -}}
   {{- $_ := set $auth "_data" $data -}}
 {{- end -}}
 {{- toJson $auth._data -}}
+{{- end -}}
+
+{{- define "ironkv.randomSecret" -}}
+{{- /* A list is empty only without access to Kubernetes, as in `helm template`. Each run would then change the values. */ -}}
+{{- if not (lookup "v1" "Secret" .Release.Namespace "") -}}
+  {{- fail "`helm template` cannot keep random passwords: create a Secret and set auth.existingSecret (values.yaml names its keys). To only check the chart, use --dry-run=server" -}}
+{{- end -}}
+{{- randAlphaNum 32 | b64enc -}}
+{{- end -}}
+
+{{/* Variables of a node that define auth.users. Kubernetes puts the passwords into the last one. */}}
+{{- define "ironkv.userVariables" -}}
+{{- $lines := list -}}
+{{- range $user, $rules := .Values.auth.users }}
+{{- $variable := printf "USER_PASSWORD_%d" (len $lines) }}
+- name: {{ $variable }}
+  valueFrom: {secretKeyRef: {name: {{ include "ironkv.secret" $ }}, key: password-{{ $user }}}}
+{{- $lines = append $lines (printf "%s on >$(%s) %s" $user $variable $rules) }}
+{{- end }}
+{{- with $lines }}
+- {name: IRONKV_SERVER_USERS, value: {{ join "\n" . | quote }}}
+{{- end }}
 {{- end -}}
 
 {{- define "ironkv.mustBeRolledOut" -}}

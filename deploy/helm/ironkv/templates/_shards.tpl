@@ -43,49 +43,6 @@ matchLabels: {app.kubernetes.io/instance: {{ .Release.Name }}}
 matchExpressions: [{key: app.kubernetes.io/name, operator: In, values: [{{ .Chart.Name }}, {{ .Chart.Name }}-shard]}]
 {{- end -}}
 
-{{/*
-Pod of a job that runs a script, given as (list $ SCRIPT REFERENCE-TO-THE-PASSWORD). In the script, `ask` is the program
-`ironkv` with the options that reach the first shard.
-*/}}
-{{- define "ironkv.shardsPod" -}}
-{{- $script := index . 1 -}}
-{{- $password := index . 2 -}}
-{{- with first . -}}
-metadata:
-  labels: {app.kubernetes.io/name: {{ .Chart.Name }}-job, app.kubernetes.io/instance: {{ .Release.Name }}}
-spec:
-  restartPolicy: Never
-  automountServiceAccountToken: false
-  enableServiceLinks: false
-  securityContext: {{- include "ironkv.podSecurityContext" . | nindent 4 }}
-  imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
-  nodeSelector: {{ toJson .Values.nodeSelector }}
-  tolerations: {{ toJson .Values.tolerations }}
-  containers:
-    - name: shards
-      image: {{ include "ironkv.image" . }}
-      imagePullPolicy: {{ .Values.image.pullPolicy }}
-      env:
-        - name: IRONKV_PASSWORD
-          valueFrom: {secretKeyRef: {{ $password }}}
-      command:
-        - sh
-        - -euc
-        - |
-          trap 'exit 1' TERM
-          ask() { ironkv "$@" --host={{ include "ironkv.fullname" . }}.{{ .Release.Namespace }}.svc
-          {{- if .Values.tls.enabled }} --tls --cacert=/etc/ironkv/tls/ca.crt --cert=/etc/ironkv/tls/tls.crt --key=/etc/ironkv/tls/tls.key{{ end }}; }
-          {{- trim $script | nindent 10 }}
-      resources: {requests: {cpu: 10m, memory: 64Mi}}
-      securityContext: {{- include "ironkv.securityContext" . | nindent 8 }}
-      {{- if .Values.tls.enabled }}
-      volumeMounts: [{name: tls, mountPath: /etc/ironkv/tls, readOnly: true}]
-  volumes:
-    - {{ include "ironkv.tlsVolume" . }}
-      {{- end }}
-{{- end -}}
-{{- end -}}
-
 {{/* Script that adds the missing shards, and gives them slots. It changes nothing if every shard has slots. */}}
 {{- define "ironkv.addShards" -}}
 {{- range include "ironkv.furtherShards" . | fromJsonArray }}

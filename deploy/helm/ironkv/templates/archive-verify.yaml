@@ -19,7 +19,7 @@ spec:
       backoffLimit: 1
       template:
         metadata:
-          labels: {{- include "ironkv.archiveSelector" (dict "root" . "name" "verify") | nindent 12 }}
+          labels: {{- include "ironkv.jobLabels" (list . "verify") | nindent 12 }}
         spec:
           restartPolicy: Never
           {{- include "ironkv.archivePod" . | nindent 10 }}

@@ -1,6 +1,6 @@
 {{- if (.Values.archive).url }}
 {{- $name := include "ironkv.fullname" . -}}
-{{- $selector := include "ironkv.archiveSelector" (dict "root" . "name" "archive") -}}
+{{- $selector := include "ironkv.selectorOf" (list . "archive") -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -14,7 +14,7 @@ spec:
     matchLabels: {{- $selector | nindent 6 }}
   template:
     metadata:
-      labels: {{- $selector | nindent 8 }}
+      labels: {{- include "ironkv.jobLabels" (list . "archive") | nindent 8 }}
     spec:
       {{- include "ironkv.archivePod" . | nindent 6 }}
       containers:

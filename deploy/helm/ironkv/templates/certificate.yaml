@@ -10,16 +10,19 @@ spec:
   secretName: {{ include "ironkv.tlsSecret" . }}
   usages: [server auth, client auth]
   dnsNames:
-    - {{ $name }}
-    - {{ $name }}.{{ .Release.Namespace }}.svc
-    - "*.{{ $name }}-nodes.{{ .Release.Namespace }}.svc"
-    {{- range include "ironkv.furtherShards" . | fromJsonArray }}
-    - {{ . }}.{{ $.Release.Namespace }}.svc
-    - "*.{{ . }}-nodes.{{ $.Release.Namespace }}.svc"
+    {{- $namespace := .Release.Namespace }}
+    {{- $qualified := list }}
+    {{- range uniq (list $name (include "ironkv.clientService" .)) }}
+    - {{ . }}
+    - {{ . }}.{{ $namespace }}
+    {{- $qualified = append $qualified . }}
     {{- end }}
-    {{- if (.Values.proxy).enabled }}
-    - {{ $name }}-proxy
-    - {{ $name }}-proxy.{{ .Release.Namespace }}.svc
+    {{- range prepend (include "ironkv.furtherShards" . | fromJsonArray) $name }}
+    {{- $qualified = concat $qualified (list . (printf "*.%s-nodes" .)) }}
+    {{- end }}
+    {{- range uniq $qualified }}
+    - "{{ . }}.{{ $namespace }}.svc"
+    - "{{ . }}.{{ $namespace }}.svc.{{ $.Values.clusterDomain | default "cluster.local" }}"
     {{- end }}
   issuerRef: {{- toYaml (required "tls.certManager.issuerRef must name the issuer of the certificates" .Values.tls.certManager.issuerRef) | nindent 4 }}
 {{- end }}

@@ -9,36 +9,27 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ $name }}
+  name: {{ $name }}-members
   namespace: {{ .Release.Namespace }}
   labels: {{- include "ironkv.labels" . | nindent 4 }}
 data:
+  {{- $isSharded := ne (include "ironkv.shards" .) "1" }}
   {{- range $number := until $replicas }}
-  {{- $sections := include "ironkv.sections" $ | fromJson }}
-  {{- /* A single founder with an empty volume would begin another cluster, so it joins as soon as there are others. */}}
-  {{- $joins := or (ge $number $founders) (and (eq $founders 1) (gt $replicas 1)) }}
-  {{- if $joins }}
-  {{- $_ := set $sections.cluster "join" (printf "%s.%s.svc:6379" $name $.Release.Namespace) }}
-  {{- end }}
-  {{- /* Only a start with an empty volume needs this, so it restarts no pod. */}}
-  {{- if ne (include "ironkv.shards" $) "1" }}
-  {{- $_ := set $sections.cluster "sharded" true }}
-  {{- end }}
-  {{- /* The first pod of each shard leads, and these pods are spread over the machines. */}}
-  {{- if and (eq $number 0) (ne (include "ironkv.shards" $) "1") }}
-  {{- $raft := $sections.raft | default dict }}
-  {{- $_ := set $sections "raft" (set $raft "priority" (add1 $raft.priority)) }}
-  {{- end }}
   {{ $name }}-{{ $number }}.toml: |
-    # Settings of pod {{ $name }}-{{ $number }}, which gets its name from IRONKV_NODE_ID.
-    {{- range $section, $settings := $sections }}
-    {{- if $settings }}
-
-    [{{ $section }}]
-    {{- range $key, $value := $settings }}
-    {{ $key }} = {{ include "ironkv.toml" $value }}
+    # The place of pod {{ $name }}-{{ $number }} in the cluster. The other settings are arguments in the StatefulSet.
+    {{- /* The first pod of each shard leads, and these pods are spread over the machines. */}}
+    {{- with add (($.Values.settings).raft).priority (ternary 1 0 (and $isSharded (eq $number 0))) }}
+    raft.priority = {{ . }}
     {{- end }}
+    [cluster]
+    {{- /* Only a start with an empty volume needs this, so it restarts no pod. */}}
+    {{- if $isSharded }}
+    sharded = true
     {{- end }}
+    {{- /* A single founder with an empty volume would begin another cluster, so it joins as soon as there are others. */}}
+    {{- $joins := or (ge $number $founders) (and (eq $founders 1) (gt $replicas 1)) }}
+    {{- if $joins }}
+    join = "{{ $name }}.{{ $.Release.Namespace }}.svc:6379"
     {{- end }}
     {{- range $each := ternary (list $number) (until $founders) $joins }}
 

@@ -3,11 +3,10 @@
 {{- $name := include "ironkv.fullname" . -}}
 {{- $proxy := .Values.proxy -}}
 {{- $failFastPort := int $proxy.failFastPort -}}
-{{- if or (ne (toString $failFastPort) (toString ($proxy.failFastPort | default 0))) (has $failFastPort (list 6379 8379)) -}}
+{{- if has $failFastPort (list 6379 8379) -}}
 {{- fail "proxy.failFastPort must be a port other than 6379 and 8379, such as 6380, or 0 for none" -}}
 {{- end -}}
-{{- /* Other labels than the nodes have, so that their services and policies do not select these pods. */ -}}
-{{- $selector := dict "app.kubernetes.io/name" (printf "%s-proxy" .Chart.Name) "app.kubernetes.io/instance" .Release.Name | toJson -}}
+{{- $selector := include "ironkv.selectorOf" (list . "proxy") | fromYaml | toJson -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -21,7 +20,7 @@ spec:
     matchLabels: {{ $selector }}
   template:
     metadata:
-      labels: {{ $selector }}
+      labels: {{- include "ironkv.podLabels" (list . $selector $proxy.podLabels) | nindent 8 }}
       {{- with $proxy.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -36,6 +35,10 @@ spec:
       priorityClassName: {{ . }}
       {{- end }}
       affinity:
+        {{- with $proxy.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if not (hasKey ($proxy.affinity | default dict) "podAntiAffinity") }}
         podAntiAffinity:
           # Keep the proxies away from the nodes and from each other, so that one failed machine takes down only one of them.
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -49,6 +52,7 @@ spec:
                 topologyKey: {{ .Values.topologyKey }}
                 labelSelector:
                   matchLabels: {{ $selector }}
+        {{- end }}
       {{- with $proxy.nodeSelector }}
       nodeSelector: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -83,12 +87,14 @@ spec:
             - {{ . | quote }}
             {{- end }}
             # Only the founders, so that a change of `replicas` does not restart the proxy. It learns the other members.
-            # With the founders of the second shard, it can also start while the first shard is down.
+            # The service leads to a node while the founders are down, as the only founder of a restored release may be.
+            # With the addresses of the second shard, the proxy can also start while the first shard is down.
             {{- $shards := prepend (include "ironkv.furtherShards" . | fromJsonArray) $name }}
             {{- range $shard := slice $shards 0 (min 2 (len $shards) | int) }}
             {{- range $number := until (int ($.Values.founders | default 3)) }}
             - {{ $shard }}-{{ $number }}.{{ $shard }}-nodes.{{ $.Release.Namespace }}.svc:6379
             {{- end }}
+            - {{ $shard }}.{{ $.Release.Namespace }}.svc:6379
             {{- end }}
           ports:
             - {name: redis, containerPort: 6379}

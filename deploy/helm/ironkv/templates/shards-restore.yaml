@@ -41,7 +41,7 @@ spec:
   backoffLimit: 0
   template:
     metadata:
-      labels: {{- include "ironkv.archiveSelector" (dict "root" . "name" "restore") | nindent 8 }}
+      labels: {{- include "ironkv.jobLabels" (list . "restore") | nindent 8 }}
     spec:
       restartPolicy: Never
       {{- include "ironkv.archivePod" . | nindent 6 }}

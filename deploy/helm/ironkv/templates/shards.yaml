@@ -7,7 +7,7 @@
 {{- end }}
 {{- end }}
 {{- if and (gt $shards 1) (not (.Values.restore).from) }}
-{{- $pod := include "ironkv.shardsPod" (list . (include "ironkv.addShards" .) (include "ironkv.clientSecret" (list . "password"))) }}
+{{- $pod := include "ironkv.scriptPod" (list . (include "ironkv.addShards" .) (include "ironkv.clientSecret" (list . "password"))) }}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -54,5 +54,5 @@ metadata:
 spec:
   backoffLimit: 0
   {{- $password := printf "{name: %s, key: password}" (include "ironkv.secret" .) }}
-  template: {{- include "ironkv.shardsPod" (list . (include "ironkv.checkShards" $deleted) $password) | nindent 4 }}
+  template: {{- include "ironkv.scriptPod" (list . (include "ironkv.checkShards" $deleted) $password) | nindent 4 }}
 {{- end }}
