@@ -1,7 +1,7 @@
 """Installs, upgrades, renews, rotates, grows, archives and restores the Helm chart on a real kubelet.
 
-It needs root, Debian 12 and micromamba. It installs no package on the system, and its processes and mounts
-are in namespaces that disappear when it exits.
+It needs root, Debian 12, micromamba and Redis. It installs no package on the system, and its
+processes and mounts are in namespaces that disappear when it exits.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.programs import BUILD, GARAGE
 CONDA: Final = (
     "kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34", "kubernetes-helm=4", "etcd"
 )  # fmt: skip
-PARTS: Final = ("steps", "shards")
+PARTS: Final = ("first_month", "steps", "shards")
 DEBIAN: Final = ("containerd", "runc", "containernetworking-plugins")
 UNSHARE: Final = (
     "setpriv", "--pdeathsig=KILL",
@@ -68,12 +68,12 @@ def inside(work: Path, programs: Path, parts: Sequence[str], *, keep: bool) -> i
 def main() -> int:
     parser = argparse.ArgumentParser(prog="tools/kubernetes-test", description=__doc__)
     parser.add_argument("--keep", action="store_true", help="keep Kubernetes running after a failure")
-    parser.add_argument("--only", choices=PARTS, help="run only the steps without shards, or those with")
+    parser.add_argument("--only", choices=PARTS, action="append", help="run only this part; may be repeated")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     programs = image.ROOT / "build" / "kubernetes"
     if options.inside:
-        return inside(options.inside, programs, [options.only] if options.only else PARTS, keep=options.keep)
+        return inside(options.inside, programs, options.only or PARTS, keep=options.keep)
     if os.geteuid() != 0:
         parser.error("it needs root, for namespaces and containers")
     os.umask(0o022)

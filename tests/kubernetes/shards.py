@@ -52,8 +52,6 @@ class PodConnections:
 class ShardOperator(Operator):
     """The steps."""
 
-    NAMES = tuple(name + suffix for name in ("shop", "copy") for suffix in SUFFIXES)
-
     def _ironkv(self, release: Release, words: str) -> str:
         tls = f"--tls --cacert /etc/ironkv/tls/ca.crt --sni {release.name}.{self.namespace}.svc"
         script = f"IRONKV_PASSWORD=$IRONKV_SERVER_REQUIREPASS ironkv {words} {tls}"

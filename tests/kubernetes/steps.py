@@ -16,6 +16,7 @@ from typing import Any, Final
 import pyrage
 import pytest
 import trustme
+import yaml
 
 from ironkv.admin.client.connection import Client, ErrorReply, info, maps
 from ironkv.admin.diagnosis.node_status import fields
@@ -27,12 +28,16 @@ from tests.modules.archive.s3 import S3Server
 from tests.write_load import Pattern, WriteLoad
 
 WAIT_S: Final = 400
+VOLUMES: Final = Path("/var/lib/volumes")
 VALUES: Final = {
     "image.repository": REPOSITORY, "antiAffinity": "preferred", "resources.requests.cpu": "10m",
     "resources.requests.memory": "10Mi", "persistence.storageClass": "local", "persistence.size": "1Gi",
     "tls.enabled": "true", "tls.existingSecret": "tls", "tls.caConfigMap": "authorities",
     "settings.raft.election_timeout_ms": 2000, "settings.raft.heartbeat_ms": 200,
+    "proxy.replicas": 1, "proxy.resources.requests.cpu": "10m", "backup.resources.requests.cpu": "10m",
 }  # fmt: skip
+BACKUP: Final = {"backup.enabled": "true", "backup.storageClass": "local", "backup.size": "1Gi"}
+RESET: Final = "--reset-then-reuse-values"
 RELEASES: Final = ("shop", "copy", "heir")
 WRITES: Final = Pattern(rest_s=0.05, writes_per_connection=5)
 
@@ -41,13 +46,25 @@ def until(reached: Callable[[], object], what: str) -> None:
     wait_for(reached, what, WAIT_S, 1.0)
 
 
+def certified_names(release: str, namespace: str) -> list[str]:
+    """Return the names that the chart asks of cert-manager, for up to three shards."""
+    values = {
+        **VALUES, "fullnameOverride": release, "auth.existingSecret": "any", "shards": 3,
+        "onFollowerWrite": "redirect", "tls.certManager.enabled": "true",
+        "tls.certManager.issuerRef.name": "any",
+    }  # fmt: skip
+    options = [f"--set={name}={value}" for name, value in values.items()]
+    text = run("helm", "template", CHART, "-n", namespace, "--show-only=templates/certificate.yaml", *options)
+    return list(yaml.safe_load(text)["spec"]["dnsNames"])
+
+
 class Release:
     """One release of the chart, and what its clients know."""
 
     def __init__(self, name: str, namespace: str, context: ssl.SSLContext) -> None:
         self.name = name
         self.namespace = namespace
-        self._context = context
+        self.context = context
         self.password = self.service = ""
 
     def get(self, resource: str, name: str = "", group: str = "api/v1") -> Any:
@@ -56,15 +73,23 @@ class Release:
     def kubectl(self, *words: object) -> str:
         return run("kubectl", "-n", self.namespace, *words)
 
-    def helm(self, action: str, values: dict[str, Any]) -> None:
+    def helm(self, action: str, values: dict[str, Any], *more: str, chart: Path = CHART) -> str:
+        """Install or upgrade, and return Helm's notes. An installation has VALUES as its defaults."""
+        if action == "install":
+            values = {**VALUES, "fullnameOverride": self.name, **values}
         options = [f"--set={name}={value}" for name, value in values.items()]
-        options += ["--reuse-values"] if action == "upgrade" else []
-        run("helm", action, self.name, CHART, "-n", self.namespace, *options)
+        options += ["--reuse-values"] if action == "upgrade" and RESET not in more else []
+        notes = run("helm", action, self.name, chart, "-n", self.namespace, *options, *more)
+        if action == "install":
+            self.password = self.secret(self.name, "password")
+            self.service = self.get("services")["spec"]["clusterIP"]
+        return notes
+
+    def secret(self, name: str, key: str) -> str:
+        return base64.b64decode(self.get("secrets", name)["data"][key]).decode()
 
     def install(self, values: dict[str, Any]) -> None:
-        self.helm("install", {**VALUES, "fullnameOverride": self.name, **values})
-        self.password = base64.b64decode(self.get("secrets")["data"]["password"]).decode()
-        self.service = self.get("services")["spec"]["clusterIP"]
+        self.helm("install", values)
         self.wait_for_rollout()
 
     def upgrade(self, values: dict[str, Any]) -> None:
@@ -88,7 +113,7 @@ class Release:
     def connect(self, pod: Any = None) -> Client:
         """Connect to a pod, or to the service."""
         host = pod["status"]["podIP"] if pod else self.service
-        client = Client(host, 6379, 30, self._context, f"{self.name}.{self.namespace}.svc")
+        client = Client(host, 6379, 30, self.context, f"{self.name}.{self.namespace}.svc")
         client.authenticate(self.password)
         return client
 
@@ -116,9 +141,6 @@ class Release:
 class Operator:
     """The steps. Each run has a namespace of its own, so that it can be repeated after `--keep`."""
 
-    NAMES: tuple[str, ...] = RELEASES
-    """StatefulSets that get volumes and are named in the certificate."""
-
     def __init__(self, s3: S3Server) -> None:
         self.namespace = f"test-{secrets.token_hex(2)}"
         self._s3 = s3
@@ -130,34 +152,31 @@ class Operator:
             authority.configure_trust(context)
         self.shop, self.copy, self.heir = (Release(name, self.namespace, context) for name in RELEASES)
         self.load = WriteLoad([self.shop.connect], pattern=WRITES)
+        self._certified = [name for each in RELEASES for name in certified_names(each, self.namespace)]
 
     def _object(self, kind: str, name: str, **more: object) -> dict[str, Any]:
         metadata = {"name": name, "namespace": self.namespace}
         return {"apiVersion": "v1", "kind": kind, "metadata": metadata, **more}
 
     def _path(self, claim: str) -> Path:
-        return Path("/var/lib/volumes") / self.namespace / claim
+        """Return the folder of the volume that is bound to a claim."""
+        return VOLUMES / str(self.shop.get("persistentvolumeclaims", claim)["spec"]["volumeName"])
 
-    def _volume(self, claim: str) -> dict[str, Any]:
+    def _volume(self, number: int, gigabytes: int) -> dict[str, Any]:
         """Mount a file system that looks like a new disk, and return its PersistentVolume."""
-        path = self._path(claim)
+        path = VOLUMES / f"{self.namespace}-{number}"
         path.mkdir(parents=True)
-        size = 2 if claim in ("data-shop-3", "data-shop-4") else 1  # claimed after the growth
-        run("mount", "-t", "tmpfs", "-o", f"size={size}g,uid=10001,gid=10001,mode=0750", "tmpfs", path)
+        run("mount", "-t", "tmpfs", "-o", f"size={gigabytes}g,uid=10001,gid=10001,mode=0750", "tmpfs", path)
         (path / "lost+found").mkdir(0o700)
         spec = {
-            "capacity": {"storage": f"{size}Gi"}, "accessModes": ["ReadWriteOnce"],
+            "capacity": {"storage": f"{gigabytes}Gi"}, "accessModes": ["ReadWriteOnce"],
             "storageClassName": "local", "hostPath": {"path": str(path)},
-            "claimRef": {"namespace": self.namespace, "name": claim},
         }  # fmt: skip
-        return self._object("PersistentVolume", f"{self.namespace}-{claim}", spec=spec)
+        return self._object("PersistentVolume", path.name, spec=spec)
 
     def _issue(self, authority: trustme.CA) -> bytes:
         """Replace the TLS Secret as cert-manager does, and return the certificate in DER."""
-        domain = f"{self.namespace}.svc"
-        made = authority.issue_cert(
-            *(f"{name}.{domain}" for each in self.NAMES for name in (each, f"*.{each}-nodes"))
-        )
+        made = authority.issue_cert(*self._certified)
         certificate = made.cert_chain_pems[0].bytes().decode()
         files = {"tls.crt": certificate, "tls.key": made.private_key_pem.bytes().decode()}
         apply(self._object("Secret", "tls", type="kubernetes.io/tls", stringData=files))
@@ -189,20 +208,28 @@ class Operator:
         done = f"{self.load.acknowledged:,} writes, {len(self.load.errors)} errors"
         print(f"{time.monotonic() - began:4.0f} s  {step.replace('_', ' ')}: {done}", flush=True)
 
-    def install(self, **more: str) -> None:
-        local = {"provisioner": "kubernetes.io/no-provisioner", "allowVolumeExpansion": True}
-        claims = ["shop-backup", *(f"data-{name}-{number}" for name in self.NAMES for number in range(5))]
+    def prepare(self) -> None:
+        """Create what the chart expects. As in a cloud, a claim gets its volume only when a pod uses it."""
+        local = {
+            "provisioner": "kubernetes.io/no-provisioner", "allowVolumeExpansion": True,
+            "volumeBindingMode": "WaitForFirstConsumer",
+        }  # fmt: skip
+        namespace = self._object("Namespace", self.namespace)
+        namespace["metadata"]["labels"] = {"pod-security.kubernetes.io/enforce": "restricted"}
+        sizes = [1] * 16 + [2] * 2  # the larger ones are for the nodes that join after `enlarge_volumes`
         apply(
-            self._object("Namespace", self.namespace),
+            namespace,
             self._object("StorageClass", "local", apiVersion="storage.k8s.io/v1", **local),
             self._object("Secret", "s3", stringData=self._s3.environment),
             self._object("Secret", "age", stringData={"identity": str(self._identity)}),
-            *map(self._volume, claims),
+            *(self._volume(number, size) for number, size in enumerate(sizes)),
         )
         self._trust(self.first)
         self._issue(self.first)
-        backup = {"backup.enabled": "true", "backup.storageClass": "local", "backup.size": "1Gi"}
-        self.shop.install(backup | self._archive("shop") | more)
+
+    def install(self, **more: str) -> None:
+        self.prepare()
+        self.shop.install(BACKUP | self._archive("shop") | more)
         self.load.start()
 
     def rolling_upgrade(self) -> None:
