@@ -12,7 +12,6 @@ import os
 import re
 import shlex
 import shutil
-import signal
 import subprocess
 import sys
 import time
@@ -23,14 +22,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import redis
 
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.applications.catalog import CELERY_IN_THE_WEB, OWN, PROGRAMS, code_of
-from tests.clients.crew import surroundings
+from tests.applications.sites import PATIENCE_S, Site, create_app_user, with_urls
 
 PACKAGES = OWN / "django"
-PATIENCE_S = 300
 OF_THIS_SITE = """
 INSTALLED_APPS += ["shop"]
 CELERY_WORKER_CONCURRENCY = 1
@@ -74,19 +71,16 @@ def test_the_django_page_has_all_settings_of_the_celery_page(
     assert {name: found.get(name) for name in of_celery} == of_celery
 
 
-class Site:
+class DjangoSite(Site):
     """The project `shop` in a folder, and its processes."""
 
     def __init__(self, folder: Path, waiting_url: str, fail_fast_url: str) -> None:
-        self.folder = folder
-        self.processes: list[subprocess.Popen[bytes]] = []
-        self._environment = surroundings() | {"PYTHONPATH": f"{PACKAGES}{os.pathsep}{folder}"}
+        super().__init__(folder, {"PYTHONPATH": f"{PACKAGES}{os.pathsep}{folder}"})
         self.run("django startproject shop .")
         shop = folder / "shop"
         shutil.copytree(PROGRAMS / "shop", shop, dirs_exist_ok=True)
         settings, web_process = code_of("django.md", "Settings")
-        settings = settings.replace("redis://127.0.0.1:6379", waiting_url)
-        settings = settings.replace("redis://127.0.0.1:6380", fail_fast_url)
+        settings = with_urls(settings, waiting_url, fail_fast_url)
         for name, before, after in (
             ("settings.py", "", settings + OF_THIS_SITE),
             ("wsgi.py", web_process, ""),
@@ -97,29 +91,13 @@ class Site:
         (shop / "celery.py").write_text(code_of("django.md", "Celery, beat and Flower")[0])
         helpers = code_of("django.md", "Channels") + code_of("django.md", "Locks and rate limits")
         (shop / "guide.py").write_text("".join(helpers))
-        (folder / "done").touch()
 
     def run(self, command: str) -> None:
         words = [sys.executable, "-m", *shlex.split(command)]
         subprocess.run(words, cwd=self.folder, env=self._environment, check=True, timeout=PATIENCE_S)
 
     def start(self, command: str) -> None:
-        words = [sys.executable, "-m", *shlex.split(command)]
-        self.processes.append(
-            subprocess.Popen(words, cwd=self.folder, env=self._environment, process_group=0)
-        )
-
-    def close(self) -> None:
-        for process in self.processes:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-            process.wait()
-
-    def done(self) -> Counter[str]:
-        return Counter((self.folder / "done").read_text().split())
-
-    def wait_for(self, *words: str) -> None:
-        wait_for(lambda: {*words} <= {*self.done()}, f"the site has recorded {words}", PATIENCE_S)
+        self.start_process([sys.executable, "-m", *shlex.split(command)])
 
 
 def visit(port: int, page: str) -> str:
@@ -156,13 +134,10 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 @pytest.mark.timeout(900)
 @pytest.mark.usefixtures("packages")
 def test_all_processes_of_the_site_live_through_an_outage(cluster: Cluster, tmp_path: Path) -> None:
-    with redis.Redis.from_url(cluster.url, socket_timeout=None) as admin:
-        rules = "on >secret ~* &* +@all -@admin +client|list -flushall -flushdb"
-        admin.execute_command("ACL", "SETUSER", "app", *rules.split())
-    urls = (url.replace("//", "//app:secret@") for url in (cluster.url, cluster.fail_fast_url))
+    urls = create_app_user(cluster)
     (tmp_path / "site").mkdir()
     wsgi, asgi, flower = free_ports(3)
-    with contextlib.closing(Site(tmp_path / "site", *urls)) as site:
+    with contextlib.closing(DjangoSite(tmp_path / "site", *urls)) as site:
         site.run("manage migrate --verbosity 0")
         commands = code_of("django.md", "Celery, beat and Flower")[1]
         gunicorn, uvicorn, worker, beat, monitor = re.findall(r"(?:\w+corn|celery) [^#\n]*", commands)
@@ -218,7 +193,7 @@ def test_all_processes_of_the_site_live_through_an_outage(cluster: Cluster, tmp_
 @pytest.mark.usefixtures("packages")
 def test_the_pytest_example_sends_everything_to_the_test_server(tmp_path: Path) -> None:
     nowhere = f"redis://127.0.0.1:{free_ports(1)[0]}"
-    site = Site(tmp_path, nowhere, nowhere)
+    site = DjangoSite(tmp_path, nowhere, nowhere)
     (tmp_path / "conftest.py").write_text(code_of("testing.md", "Django")[0])
     (tmp_path / "test_shop.py").write_text(A_READERS_TEST)
     site.run("pytest --ds shop.settings")
