@@ -77,6 +77,13 @@ def settings_for(subject: str) -> str:
 CELERY_IN_THE_WEB: Final = settings_for("Celery") + settings_for("Web processes of Celery")
 """Settings of Celery that also suit a process with the variable WEB_PROCESS."""
 
+(NODE_FILE,) = code_of("nodejs.md", "The file")
+(_NODE_OPTIONS,) = re.findall(
+    r"^const WAITING.*?^export const queueOptions.*?^};", NODE_FILE, re.MULTILINE | re.DOTALL
+)
+OF_BULLMQ: Final = _NODE_OPTIONS.replace("export ", "")
+"""The part of that file which defines `queueOptions` and `workerOptions`, and needs no package."""
+
 
 def _django_settings() -> str:
     """Return the settings of django.md with whole URLs, which `ledger` points at one database."""
@@ -87,13 +94,12 @@ def _django_settings() -> str:
 DJANGO_SETTINGS: Final = _django_settings()
 _OF_DJANGO: Final = DJANGO_SETTINGS + code_of("django.md", "Locks and rate limits")[0]
 FROM_GUIDES: Final = {
-    **{
-        f"{name}-guide": each._replace(environment={"SETTINGS": settings_for(name)})
-        for name, each in IN_SUITE.items()
-    },
+    "BullMQ-guide": IN_SUITE["BullMQ"]._replace(environment={"SETTINGS": OF_BULLMQ}),
+    "Celery-guide": IN_SUITE["Celery"]._replace(environment={"SETTINGS": settings_for("Celery")}),
+    "RQ-guide": IN_SUITE["RQ"]._replace(environment={"SETTINGS": settings_for("RQ")}),
     "Django-guide": Application((sys.executable, "django_site.py"), (), {"SETTINGS": _OF_DJANGO}),
 }
-"""Applications with the settings of docs/guides/celery.md and docs/guides/django.md."""
+"""Applications with the settings of celery.md, django.md and nodejs.md in docs/guides."""
 ALL: Final = {
     **JOB_QUEUES,
     **FROM_GUIDES,

@@ -15,6 +15,7 @@ from tests.applications.catalog import (
     CELERY_IN_THE_WEB,
     DJANGO_SETTINGS,
     JOB_QUEUES,
+    OF_BULLMQ,
     Application,
     advice_for,
     code_of,
@@ -162,7 +163,7 @@ WORKLOADS: Final = {
     ),
     "BullMQ": Workload(
         JOB_QUEUES["BullMQ"],
-        {"SETTINGS": settings_for("BullMQ")},
+        {"SETTINGS": OF_BULLMQ},
         calls_per_s=4,
         packages=("bullmq", "ioredis"),
         queue="bull:work:wait",

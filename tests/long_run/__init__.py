@@ -13,7 +13,7 @@ archive. The applications use a proxy with default settings. The run then goes t
     slow disks         Each sync takes up to 2 s on all disks, and the leader is killed meanwhile.
     outages            A majority, all nodes or a proxy are killed or frozen. The leader gets a wrong MTU, and
                        firewalls forget connections. In these three phases, the workers are busy or idle. They
-                       have the settings of docs/guides/celery.md, and must neither exit nor lose a job.
+                       have the settings of the guides, and must neither exit nor lose a job.
     full disks         The nodes move to containers of 512 MB with small disks, and the disks are filled.
     careless requests  Each case of `attacks`. Add each plausible mistake there that a review finds.
     the end            The applications must work without errors again. All keys are read, and a restore from

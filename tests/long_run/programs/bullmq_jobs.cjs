@@ -4,8 +4,9 @@ const { setTimeout } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
 const { report, role, say, serve, url } = require("./protocol.cjs");
 
-const [, code] = readFileSync("docs/guides/celery.md", "utf8").match(/^```js\n(.*?)^```/ms);
-const withUrl = code.replace("redis://127.0.0.1:6379/0", url);
+const page = readFileSync("docs/guides/nodejs.md", "utf8");
+const [code] = page.match(/^const WAITING.*?^export const queueOptions.*?^};/ms);
+const withUrl = code.replaceAll("export ", "").replace("redis://127.0.0.1:6379/0", url);
 const { queueOptions, workerOptions } = new Function(`${withUrl}; return { queueOptions, workerOptions };`)();
 const prefix = "{bull}";
 

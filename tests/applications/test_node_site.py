@@ -1,0 +1,154 @@
+"""The application of docs/guides/nodejs.md, with all its processes, through a failover and an outage.
+
+The test installs the page's packages in build/applications/node, and saves the page's three files.
+programs/node_shop has what a reader would add: the job, more pages, and a browser.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shutil
+import subprocess
+import time
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from http.client import HTTPConnection
+from pathlib import Path
+
+import pytest
+import redis
+
+from ironkv.testing import Cluster, free_ports, wait_for
+from tests.applications.catalog import NODE_FILE, OWN, PROGRAMS, code_of
+from tests.applications.sites import PATIENCE_S, Site, create_app_user, with_urls
+from tests.programs import NODE
+
+pytestmark = [pytest.mark.system, pytest.mark.nightly, pytest.mark.timeout(900)]
+
+PACKAGES = OWN / "node"
+
+
+class Visitor:
+    """A browser that keeps its cookie from one web process to the next."""
+
+    def __init__(self) -> None:
+        self._headers: dict[str, str] = {}
+
+    def visit(self, port: int, page: str) -> str:
+        """Return the text of a page, or an empty string if the server does not listen yet."""
+        with contextlib.closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as connection:
+            try:
+                connection.request("POST", f"/{page}", headers=self._headers)
+            except ConnectionRefusedError:
+                return ""
+            response = connection.getresponse()
+            if cookie := response.getheader("Set-Cookie"):
+                self._headers["Cookie"] = cookie.split(";")[0]
+            return response.read().decode()
+
+
+class NodeSite(Site):
+    """The guide's files in a folder, and their processes."""
+
+    def __init__(self, folder: Path, waiting_url: str, fail_fast_url: str) -> None:
+        shutil.copytree(PROGRAMS / "node_shop", folder)
+        super().__init__(folder, {"SECRET": "of the cookies"})
+        (folder / "node_modules").symlink_to(PACKAGES / "node_modules")
+        web, worker = code_of("nodejs.md", "Use it")
+        (folder / "ironkv.mjs").write_text(with_urls(NODE_FILE, waiting_url, fail_fast_url))
+        (folder / "web.mjs").write_text(web + (folder / "pages.mjs").read_text())
+        (folder / "worker.mjs").write_text(worker)
+
+    def start_web_process(self) -> int:
+        """Start web.mjs, and return its port as soon as it answers."""
+        (port,) = free_ports(1)
+        self.start_process(["env", f"PORT={port}", "node", "web.mjs"])
+        wait_for(lambda: Visitor().visit(port, "missing"), "the web process answers", PATIENCE_S)
+        return port
+
+
+def install_packages() -> None:
+    (line,) = re.findall("(?m)^npm install .*", code_of("nodejs.md", "Install")[0])
+    options = ["--ignore-scripts", "--no-audit", "--no-fund", "--prefix", str(PACKAGES)]
+    installed = PACKAGES / "installed"
+    if not installed.exists() or installed.read_text() != line:
+        subprocess.run([*line.split(), "socket.io-client", *options], check=True)
+        installed.write_text(line)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    NODE.require()
+    install_packages()
+    with Cluster(parent=tmp_path) as started:
+        yield started
+
+
+def mails(*names: str) -> list[str]:
+    """Return what is recorded for these jobs: by the worker, and by the browser through QueueEvents."""
+    return [*names, *(f"sent-{name}" for name in names)]
+
+
+def test_all_processes_of_the_site_live_through_an_outage(cluster: Cluster, tmp_path: Path) -> None:
+    """Of three web processes, `busy` has writes in flight when the outage begins, and `late` starts in it."""
+    with (
+        contextlib.closing(NodeSite(tmp_path / "site", *create_app_user(cluster))) as site,
+        ThreadPoolExecutor(5) as threads,
+    ):
+        visit = Visitor().visit
+        site.start_process(["node", "worker.mjs"])
+        busy = site.start_web_process()
+        idle = site.start_web_process()
+        site.start_process(["node", "listener.mjs", f"http://127.0.0.1:{idle}"])
+        site.wait_for("listening")
+        assert visit(busy, "account/login/ada") == "OK"
+        assert visit(idle, "account/name") == "ada"
+        assert [visit(busy, "count"), visit(idle, "count")] == ["1", "2"]
+
+        cluster.kill_leader()
+        pages = ("mail/first", "order/first", "announce/first", "account/name", "count")
+        assert [*threads.map(partial(visit, busy), pages)] == ["Accepted", "Accepted", "OK", "ada", "3"]
+        expected = ["listening", "news-first", *mails("welcome-first", "confirmation-first", "invoice-first")]
+        site.wait_for(*expected)
+
+        # A call waits for a brief reconnect, which it would not do with `enableOfflineQueue: false`.
+        assert visit(busy, "mail-while-reconnecting/patient") == "OK"
+        with redis.Redis.from_url(cluster.url, socket_timeout=None) as admin:
+            admin.script_flush()  # so that the cluster's first flow is one that the outage refuses
+            admin.client_kill_filter(user="app")
+        expected += mails("welcome-patient")
+        site.wait_for(*expected)
+        assert visit(busy, "account/name") == visit(idle, "account/name") == "ada"
+
+        cluster.wait_for_leader().pause()
+        began = time.monotonic()
+        for reply in threads.map(partial(Visitor().visit, busy), ("mail/unknown", "account/login/eve")):
+            assert reply.startswith("error")
+        assert time.monotonic() - began < 15
+        for node in cluster.nodes:
+            node.kill()
+        late = site.start_web_process()
+        for port in (busy, idle, late):
+            for page in ("mail/refused", "order/refused", "account/name") * 2:
+                visited = time.monotonic()
+                assert visit(port, page).startswith("error"), page
+                assert time.monotonic() - visited < 4, f"{page} has waited for a timeout"
+            assert visit(port, "count") == "1"
+        assert visit(busy, "announce/waiting") == visit(late, "announce/early") == "OK"
+        time.sleep(max(began + 40 - time.monotonic(), 0))  # longer than the timers of the libraries
+
+        cluster.start()
+        expected += ["news-waiting", "news-early"]
+        site.wait_for(*expected)
+        for count, port in enumerate((idle, busy, late), 4):
+            wait_for(lambda port=port: visit(port, "account/name") == "ada", "the outage is over", PATIENCE_S)
+            replies = [visit(port, f"{page}/{port}") for page in ("order", "mail", "announce")]
+            assert replies == ["Accepted", "Accepted", "OK"]
+            assert visit(port, "count") == str(count)
+            expected += [f"news-{port}", *mails(f"welcome-{port}", f"confirmation-{port}", f"invoice-{port}")]
+        site.wait_for(*expected)
+        assert [process.poll() for process in site.processes] == [None] * 5
+        assert site.done() - Counter(mails("welcome-unknown")) == Counter(expected)
