@@ -67,6 +67,7 @@ NIGHT = {
     "applications behind the proxy, under kills": (sys.executable, "-m", "tests.applications"),
     "applications under each fault, beside Redis": (sys.executable, "-m", "tests.applications.table"),
     "applications behind two proxies, with growth": (sys.executable, "-m", "tests.applications.growth"),
+    "the guides with the newest libraries": ("tools/newest-libraries",),
     "change feeds in virtual time": ("tools/sim", "--feeds", "--seeds", "1000"),
     "change feeds under kills": (sys.executable, "-m", "tests.modules.feeds"),
     "a large migration from Redis": (sys.executable, "-m", "tests.modules.migration"),
