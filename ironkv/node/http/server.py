@@ -38,8 +38,8 @@ STATS_PAUSE_S: Final = 0.05
 """Minimum seconds between two collections of the stats, so that HTTP requests cannot keep the node busy."""
 SCRAPE_CPU_SHARE: Final = 0.05
 """Share of a core above which the HTTP thread lets scrapes wait. It takes that time from the node's loop."""
-SCRAPE_PAUSE_MAX_S: Final = 3.0
-"""Maximum seconds of that wait. Prometheus gives up after 10 s."""
+SCRAPE_PAUSE_MAX_S: Final = 1.0
+"""Maximum seconds of that wait. Prometheus gives up after its scrape interval, which may be short."""
 
 
 class HttpServer:
