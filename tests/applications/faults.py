@@ -106,7 +106,7 @@ def _hang_disks_of_followers(store: IronKV, seconds: float) -> Iterator[None]:
 
 
 def _stall_follower(store: IronKV, seconds: float) -> Iterator[None]:
-    """Stall the follower with the most clients, because the proxy has its subscriptions there."""
+    """Stall the follower with the most clients. A proxy of version 0.10.0 has its subscriptions there."""
     clients = {}
     for node in store.cluster.followers():
         with node.connect() as client:

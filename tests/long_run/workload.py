@@ -72,7 +72,7 @@ class Workload:
     @contextmanager
     def with_busy_workers(self) -> Iterator[None]:
         """Run the web application, and one worker for each queue, which is always in the middle of a job."""
-        with self._running_steadily(SLOW_JOBS):
+        with self._running_steadily(self._queues, SLOW_JOBS):
             yield
             for queue in self._queues:
                 queue.is_fed = True
@@ -84,24 +84,24 @@ class Workload:
         """
         for queue in self._queues:
             queue.is_fed = True
-        self._wait_for_jobs()
+        self._wait_for_jobs(self._queues)
         for queue in self._queues:
             queue.is_fed = self._chance.random() > IDLE_SHARE
 
-    def _wait_for_jobs(self) -> None:
+    def _wait_for_jobs(self, queues: list[JobQueue]) -> None:
         # The first job may be one that the worker had already fetched.
-        goals = {queue: queue.ledger.done + 2 for queue in self._queues}
+        goals = {queue: queue.ledger.done + 2 for queue in queues}
         for queue, goal in goals.items():
             wait_for(partial(queue.has_done, goal), f"{queue.name} carries out jobs", LIMIT_S, 0.1)
 
     @contextmanager
-    def _running_steadily(self, *options: str) -> Iterator[None]:
-        """Run the web application and the queues. The block begins once all of them have done some work."""
+    def _running_steadily(self, queues: list[JobQueue], *options: str) -> Iterator[None]:
+        """Run the web application and these queues. The block begins once all have done some work."""
         turns = {part: part.turns for part in self._parts}
         tasks = {part.name: part.run for part in self._parts}
-        tasks |= {queue.name: partial(queue.run_steadily, options) for queue in self._queues}
+        tasks |= {queue.name: partial(queue.run_steadily, options) for queue in queues}
         with working(tasks, self._recorder):
-            self._wait_for_jobs()
+            self._wait_for_jobs(queues)
             wait_for(lambda: all(part.turns > turns[part] for part in turns), "all parts work", LIMIT_S, 0.1)
             yield
 
@@ -113,7 +113,11 @@ class Workload:
 
     def light(self) -> AbstractContextManager[None]:
         """Run the web application, and queues whose workers keep up."""
-        return self._running_steadily()
+        return self._running_steadily(self._queues)
+
+    def without_subscribers(self) -> AbstractContextManager[None]:
+        """Run the same, except for the queues that must be stopped in an upgrade from 0.10.0 or older."""
+        return self._running_steadily([queue for queue in self._queues if not queue.subscribes])
 
     def full(self, duration_s: float) -> AbstractContextManager[None]:
         """Run all applications. The backlogs of the queues should drain in this time."""
