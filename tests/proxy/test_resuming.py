@@ -206,6 +206,7 @@ def test_a_subscriber_counts_once_throughout_a_failover(
     proxy.connect_s = 1.0
     if way == "killed":
         proxy.kill("node2")
+        cluster.nodes["node3"].group.events.peer_lost("node2")
     elif way == "frozen":
         cluster.nodes["node2"].pause()
     else:
