@@ -63,7 +63,7 @@ EXCUSES: Final = (
     ),
     Excuse(
         CELERY,
-        ("no-majority", "all-killed", "proxy-cut-off", "proxy-restarted", PROXY_GONE),
+        ("proxy-restarted", PROXY_GONE),
         ("repeated",),
         2,
         "The worker loses its subscription, connects again, and puts its running jobs back into the queue.",
