@@ -66,6 +66,9 @@ NIGHT = {
     "faults that no client may notice": (sys.executable, "-m", "tests.chaos.unnoticed"),
     "applications behind the proxy, under kills": (sys.executable, "-m", "tests.applications"),
     "applications under each fault, beside Redis": (sys.executable, "-m", "tests.applications.table"),
+    "job queues that lose a machine": (
+        sys.executable, "-m", "tests.applications.sentinel", "--setups", "ironkv",
+    ),
     "applications behind two proxies, with growth": (sys.executable, "-m", "tests.applications.growth"),
     "the guides with the newest libraries": ("tools/newest-libraries",),
     "change feeds in virtual time": ("tools/sim", "--feeds", "--seeds", "1000"),
@@ -87,7 +90,7 @@ NIGHT = {
     "the whole suite with more and fresh examples": ("tools/test", "--all"),
     "the suite without outside programs": (sys.executable, "-m", "tests.without_programs"),
     "every state of the disk in a power cut": ("tools/test", "tests/storage/test_power_cuts.py"),
-}
+}  # fmt: skip
 MORE = {
     "CI": "", "HYPOTHESIS_PROFILE": "full", "IRONKV_EXAMPLES": "3000",
     "IRONKV_HOSTILE_SCRIPTS": "200", "POWER_CUTS": "100000",

@@ -15,8 +15,16 @@ jobs:
   check:
     uses: ./.github/workflows/ci.yml
 
+  # The promise at the top of the README: no job is lost or repeated, and no call fails.
+  machine-loss:
+    uses: ./.github/workflows/run.yml
+    with:
+      option: --nightly
+      campaign: job queues that lose a machine
+      minutes: 60
+
   publish:
-    needs: check
+    needs: [check, machine-loss]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:

@@ -3,6 +3,7 @@
 `python -m tests.applications` runs them all at the same time, unmodified and with their default settings.
 `python -m tests.applications.growth` runs those that qualify for shards, while the cluster grows and shrinks.
 `python -m tests.applications.table` runs eight of them through outages and other faults, beside Redis.
+`python -m tests.applications.sentinel` takes a machine from three job queues, beside Redis with Sentinel.
 
     catalog         the applications, and the installation of those that the rest of the suite does not need
     running         the processes of one application, its jobs and its verdict

@@ -22,8 +22,9 @@ from tests.programs import HIDDEN, NODE, REDIS
 pytestmark = pytest.mark.system
 
 
-def test_all_missing_programs_are_named_at_the_start() -> None:
-    words = [sys.executable, "-m", "tests.applications.table"]
+@pytest.mark.parametrize("command", ["table", "sentinel"])
+def test_all_missing_programs_are_named_at_the_start(command: str) -> None:
+    words = [sys.executable, "-m", f"tests.applications.{command}"]
     environment = {**os.environ, HIDDEN: "redis-server node"}
     done = subprocess.run(words, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (2, "")

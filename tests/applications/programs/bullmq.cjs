@@ -11,7 +11,7 @@ const code = process.env.SETTINGS?.replace(/redis:\/\/127.0.0.1:(\d+)\/\d+/g, (_
 );
 const { queueOptions, workerOptions } = code ? new Function(`${code}; return { queueOptions, workerOptions };`)() : {};
 const queue = new Queue("work", queueOptions ?? options);
-const events = new QueueEvents("work", options);
+const events = new QueueEvents("work", workerOptions ?? options);
 const work = async (job) => {
   await setTimeout(1000 * (process.env.JOB_S ?? 0));
   record(job.data.number);
