@@ -34,7 +34,7 @@ tests:
             exp_annotations:
               summary: n2 needs a restart after an internal error in Budget._renew (KeyError)
               description: >-
-                No data is affected, but a part of this node or proxy may have stopped. Restart it, and report the traceback in
+                No acknowledged write is lost, but a part of this node or proxy may have stopped. Restart it, and report the traceback in
                 its log as a bug. Restart several nodes one at a time.
 
   - name: a warning fires after five minutes, and advice never does

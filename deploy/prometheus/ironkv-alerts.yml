@@ -20,7 +20,7 @@ groups:
         annotations:
           summary: "{{ $labels.node }}{{ with $labels.shard }} in {{ . }}{{ end }} needs a restart after an internal error in {{ $labels.exception }}"
           description: >-
-            No data is affected, but a part of this node or proxy may have stopped. Restart it, and report the traceback in
+            No acknowledged write is lost, but a part of this node or proxy may have stopped. Restart it, and report the traceback in
             its log as a bug. Restart several nodes one at a time.
       - alert: IronKVClusterWarning
         expr: max by (job, subject, shard, node) (ironkv_findings{level="warning", subject!="cpu"}) > 0

@@ -54,8 +54,8 @@ class InternalErrors:
         if name not in self._logged_at_s or now_s - self._logged_at_s[name] >= LOG_EVERY_S:
             self._logged_at_s[name] = now_s
             log.error(
-                "internal error in %s. The data is intact, and this process keeps serving, but a part of it "
-                "may have stopped. Restart it, and report this as a bug",
+                "internal error in %s. This process keeps serving, but a part of it may have stopped. "
+                "Restart it, and report this as a bug",
                 name,
                 exc_info=error,
             )

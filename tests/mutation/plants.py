@@ -226,6 +226,13 @@ PLANTS: Final = (
         ("tests/cluster/test_internal_errors.py", WHOLE),
     ),
     Plant(
+        "a replica keeps serving after an exception in a write",
+        "state/machine/state_machine.py",
+        "applier.failed_effects += 1",
+        "pass",
+        ("tests/replication/test_failed_effects.py",),
+    ),
+    Plant(
         "a node does not ask for a restart after an exception in a timer",
         "replication/scheduler.py",
         "        self.internal_errors.add(work, error)",

@@ -10,9 +10,12 @@ import pytest
 
 from ironkv.errors import FatalError
 from ironkv.replication.divergence.comparison import SUSPECT_MS
+from ironkv.state.commands.lists import lists
 from ironkv.state.commands.scripting.redis_call import Context
+from ironkv.state.keyspace.database import Database
 from tests import versions
 from tests.features.scripts.test_scripts import run, send_script
+from tests.node.exceptions import Planted
 from tests.node.virtual import Cluster, Maker
 from tests.replication.test_comparison import LOADING, assert_equal, founded, plant, until
 
@@ -222,3 +225,36 @@ def test_failed_effect_stops_a_node_while_members_run_other_releases(make_cluste
     send_script(cluster.leader().client(), INCR)
     with pytest.raises(FatalError, match="node3 runs another version"):
         cluster.advance(500)
+
+
+LMOVE = "LMOVE jobs working LEFT LEFT"
+
+
+@pytest.mark.parametrize("requests", [[LMOVE], ["MULTI", LMOVE, "EXEC"]], ids=["alone", "transaction"])
+@pytest.mark.parametrize("failing", [["node2"], ["node1", "node2", "node3"]], ids=["one node", "all nodes"])
+def test_an_exception_in_a_write_is_compared_and_reported(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, requests: list[str], failing: list[str]
+) -> None:
+    """The exception comes after the job has left the first list, and before it has reached the second."""
+    cluster = founded(make_cluster)
+    client = cluster.leader().client()
+    client.ask("RPUSH jobs job")
+    fetching = refetches(cluster)
+    victims = [cluster.nodes[name].keyspace for name in failing]
+    new_list = lists.new_list
+
+    def fail_once(db: Database, *arguments: Any) -> Any:
+        if db.keyspace in victims:
+            victims.remove(db.keyspace)
+            raise Planted
+        return new_list(db, *arguments)
+
+    monkeypatch.setattr(lists, "new_list", fail_once)
+    reply = client.ask(*requests)[-1]
+    until(cluster, lambda: not victims and not suspects(cluster))
+    assert [name for name, node in cluster.nodes.items() if node.scheduler.internal_errors.first] == failing
+    if len(failing) == 1:
+        assert (reply in (b"job", [b"job"]), fetching) == (True, failing)
+        assert cluster.nodes["node2"].client().ask("LLEN working") == [1]
+    else:
+        assert reply.startswith("-UNKNOWN")

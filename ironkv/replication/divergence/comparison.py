@@ -102,8 +102,8 @@ class ReplicaComparison(ReplyReceiver):
             return "this node's data differed from the other replicas: it is fetching the data again"
         if index := self._group.machine.suspect_index:
             return (
-                f"a write in entry {index} failed on this node, although it had succeeded on the leader: "
-                "the node serves no data until a majority confirms that it has the same data"
+                f"a write in entry {index} has failed unexpectedly on this node: the node serves no data "
+                "until a majority confirms that it has the same data"
             )
         return f"replicas differ: {', '.join(self.differing)}" if self.differing else ""
 
@@ -228,9 +228,9 @@ class ReplicaComparison(ReplyReceiver):
         index = self._group.machine.suspect_index
         if index and not self._group.persistence.refetching.active:
             raise FatalError(
-                f"a write in entry {index} failed on this node, although it had succeeded on the leader. The "
-                f"nodes cannot compare their data, because {peer} runs another version of IronKV: upgrade "
-                "all nodes to the same version"
+                f"a write in entry {index} has failed unexpectedly on this node. The nodes cannot compare "
+                f"their data, because {peer} runs another version of IronKV: upgrade all nodes to the same "
+                "version"
             )
 
     def _accept(self, index: int, right: bytes) -> None:

@@ -149,6 +149,7 @@ def apply_part(db: Database, part: Args | Unlogged, now_ms: int) -> Reply:
     except (ExpiryNotLogged, FatalError, *LOCAL_FAILURES):
         raise
     except Exception as error:
+        db.keyspace.counters.write_error = error
         reply = internal_error(repr(part[0]), error)
     check_failed(part)
     return reply

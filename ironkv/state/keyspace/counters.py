@@ -17,6 +17,8 @@ class KeyspaceCounters(Struct):
 
     This decides how many expired keys the entry frees, so every way to set a deadline must count alike.
     """
+    write_error: Exception | None = None
+    """Unexpected exception of a write in the current entry, which may have left that write half done."""
     expired: int = 0
     """Expired keys that were removed."""
     expired_fields: int = 0

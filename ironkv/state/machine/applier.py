@@ -10,7 +10,8 @@ diverge silently.
 The result must depend only on the keyspace and the entry, never on the settings of a node. The same rule
 decides how an exception is handled. An error that every replica gets, such as WRONGTYPE, becomes the
 command's reply. An error that other replicas may not get, such as MemoryError, is fatal: this node exits,
-because it would otherwise hold different data.
+because it would otherwise hold different data. Any other exception is a bug, which probably affects all
+replicas, so that exiting would stop the cluster. The state machine has the replicas compare their data then.
 """
 
 from __future__ import annotations
@@ -160,7 +161,7 @@ class Applier:
             check_failed(item)
             self.failures += 1
             return error.as_reply()  # drop the traceback, which would form a reference cycle
-        # Code and state are the same on every replica, so all of them get this error.
+        self._keyspace.counters.write_error = error
         log.error("entry %d: %r failed", self._keyspace.applied_index, item[0], exc_info=error)
         return CommandError("ERR internal error, see the node's log")
 
