@@ -27,7 +27,7 @@ from ironkv import exit_status
 from ironkv.config.command_line import describe
 from ironkv.config.settings import ConfigError, Settings
 from ironkv.config.sources import load_here
-from ironkv.errors import FatalError, JoinRefused, LoginRejected
+from ironkv.errors import FatalError, FatalInternalError, JoinRefused, LoginRejected
 from ironkv.storage.integrity_check import check_unlocked
 from ironkv.system import clock, log_format, units
 from ironkv.system.log_output import protect_standard_error
@@ -234,6 +234,9 @@ def _serve(settings: Settings) -> int:
             node = Node(settings, open_http)  # locks the data directory
             with _pidfile(settings.node.pidfile):
                 uvloop.run(node.run())
+    except FatalInternalError as fault:
+        logging.critical("%s", fault, exc_info=fault)
+        return exit_status.TEMPORARY_FAILURE
     except (FatalError, lmdb.Error) as fault:
         logging.critical("%s", fault)
         if isinstance(fault, LoginRejected):
@@ -250,6 +253,11 @@ def _serve(settings: Settings) -> int:
     except OSError as error:
         logging.critical("%s", error)
         return exit_status.UNAVAILABLE
+    except ConfigError:
+        raise
+    except Exception:
+        logging.critical("internal error. Start the node again, and report this as a bug", exc_info=True)
+        return exit_status.TEMPORARY_FAILURE
     finally:
         # The interpreter's last collections would visit the state key by key, a second for each million.
         gc.freeze()

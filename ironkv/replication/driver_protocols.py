@@ -43,7 +43,7 @@ class DriverEnv(Protocol):
     def applied(self, index: int, size: int, took_ms: float) -> None:
         """Handle applied entries up to `index`, which together have `size` bytes and took `took_ms`."""
 
-    def cannot_apply(self, entry: Entry, fault: FatalError) -> FatalError:
+    def cannot_apply(self, entry: Entry, fault: Exception) -> FatalError:
         """Return the fatal error, extended by advice for the operator about the entry."""
 
     def hold_writes(self, held: bool) -> None:

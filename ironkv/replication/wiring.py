@@ -11,7 +11,7 @@ from ironkv.raft.configuration import Address
 from ironkv.raft.messages import Entry, Persist, Role
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.keyspace.observers import Cause
-from ironkv.storage.journal_writer import fatal_error_for
+from ironkv.storage.io_thread import fatal_error_for
 from ironkv.system import clock
 
 if TYPE_CHECKING:
@@ -75,7 +75,7 @@ class Wiring:
         for callback in self._events.applied.callbacks:
             callback(size)
 
-    def cannot_apply(self, entry: Entry, fault: FatalError) -> FatalError:
+    def cannot_apply(self, entry: Entry, fault: Exception) -> FatalError:
         return self._group.persistence.cannot_apply(entry, fault)
 
     def install(self, manifest: Manifest, keyspace: Keyspace) -> bool:
@@ -126,7 +126,7 @@ class Wiring:
     def on_persisted(self, persist: Persist, error: BaseException | None) -> None:
         """Continue after a journal write. Raises FatalError if it failed."""
         if error is not None:
-            raise fatal_error_for(error, "writing to")
+            raise fatal_error_for(error, "writing to the journal (the Raft log on disk)")
         self._has_written()
         self._group.driver.persisted(persist.mark)
 

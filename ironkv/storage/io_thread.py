@@ -6,7 +6,32 @@ import queue
 import threading
 from collections.abc import Callable
 
+import lmdb
+
+from ironkv.errors import FatalError, FatalInternalError, IronKVError
+
 Done = Callable[[BaseException | None], None]
+
+
+def is_disk_error(error: BaseException) -> bool:
+    """Return whether work on a disk has failed because of the disk or its files, and not because of a bug."""
+    return isinstance(error, OSError | lmdb.Error | IronKVError)
+
+
+def fatal_error_for(error: BaseException, action: str) -> FatalError:
+    """Return the error with which a node exits after work on its disk has raised `error`.
+
+    `action` says what has failed, such as "writing to the journal". Unless `is_disk_error`, the result is a
+    FatalInternalError, because a restart can cure a MemoryError, for example.
+    """
+    if isinstance(error, FatalError):
+        return error
+    if is_disk_error(error):
+        fault = FatalError(f"{action} has failed: {error!r}. Check the disk before starting again")
+    else:
+        fault = FatalInternalError(f"{action} has failed: {error!r}. Start the node again")
+    fault.__cause__ = error
+    return fault
 
 
 class IoThread:

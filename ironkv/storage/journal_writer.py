@@ -12,9 +12,6 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Final
 
-import lmdb
-
-from ironkv.errors import FatalError, FatalInternalError
 from ironkv.histogram import Histogram
 from ironkv.raft.messages import Persist
 from ironkv.storage.async_write import AsyncWriter
@@ -22,23 +19,6 @@ from ironkv.storage.io_thread import Done
 from ironkv.storage.journal import DiskFull, Journal
 
 log = logging.getLogger(__name__)
-
-
-def fatal_error_for(error: BaseException, action: str) -> FatalError:
-    """Return the error with which a node exits after the journal has raised `error`.
-
-    `action` says what has failed, such as "writing to". Only an error of the system or of LMDB is blamed on
-    the disk. Any other, such as a MemoryError, is an internal error, which a restart can cure.
-    """
-    if isinstance(error, FatalError):
-        return error
-    failure = f"{action} the journal (the Raft log on disk) has failed: {error!r}"
-    if isinstance(error, OSError | lmdb.Error):
-        fault = FatalError(f"{failure}. Check the disk before starting again")
-    else:
-        fault = FatalInternalError(f"{failure}. Start the node again")
-    fault.__cause__ = error
-    return fault
 
 
 class JournalWriter:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.admin.client.connection import info
-from ironkv.exit_status import FATAL_ERROR, TEMPORARY_FAILURE
+from ironkv.exit_status import TEMPORARY_FAILURE
 from ironkv.testing import Cluster, Node, Server, wait_for
 from tests.cluster.conftest import CALM
 from tests.cluster.planted_exceptions import PlantedExceptions, pid_of
@@ -50,23 +50,43 @@ def test_a_node_does_not_run_on_without_its_timer_or_its_journal(method: str, tm
         assert server.exit_status(30) == TEMPORARY_FAILURE
 
 
-def test_an_entry_that_also_fails_in_the_replay_needs_an_operator(tmp_path: Path) -> None:
-    planted = PlantedExceptions(tmp_path, "ironkv.state.keyspace.database.Database.put", error=MemoryError)
+@pytest.mark.parametrize(
+    ("method", "error"),
+    [
+        ("ironkv.state.keyspace.database.Database.put", MemoryError),
+        ("ironkv.state.machine.applier.Applier.apply", KeyError),
+    ],
+)
+def test_an_entry_that_keeps_failing_leads_to_the_recipe(
+    method: str, error: type[Exception], tmp_path: Path
+) -> None:
+    name = method.rpartition(".")[2]
+    planted = PlantedExceptions(tmp_path, method, error=error)
     with Server(parent=tmp_path, environment=planted.environment) as server:
         with server.connect() as client:
-            planted.raise_always("put")
+            planted.raise_always(name)
             with pytest.raises(ConnectionError):
                 client.call("INCR", "a")
         assert server.exit_status(30) == TEMPORARY_FAILURE
         assert "ironkv skip" in server.log_tail(1)
-        planted.stop_raising("put")
+        planted.stop_raising(name)
         server.start()
         with server.connect() as client:
-            client.call("INCR", "b")  # this entry stores the commit index of the first one
+            client.call("INCR", "b")  # this entry stores the commit index, so the first one is replayed
         server.stop()
-        planted.raise_always("put")
-        with pytest.raises(RuntimeError, match=f"(?s)exited with status {FATAL_ERROR}.*ironkv skip"):
+        planted.raise_always(name)
+        with pytest.raises(RuntimeError, match=f"(?s)exited with status {TEMPORARY_FAILURE}.*ironkv skip"):
             server.start()
+
+
+def test_a_bug_in_the_thread_of_the_snapshots_is_reported(tmp_path: Path) -> None:
+    planted = PlantedExceptions(tmp_path, "ironkv.storage.snapshots.store.SnapshotStore.prune")
+    with Server(parent=tmp_path, environment=planted.environment) as server:
+        planted.raise_always("prune")
+        with server.connect() as client:
+            client.call("SET", "a", "1")
+            client.call("SAVE")
+        assert "ZeroDivisionError" in wait_for(lambda: first_error(server), "the node asks")
 
 
 def first_error(node: Node) -> str:

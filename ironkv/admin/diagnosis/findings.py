@@ -103,8 +103,9 @@ def restart_needed(process: str, exception: str, how: str) -> Finding:
     if "MemoryError" in exception:
         further = "give it more memory"
     text = (
-        f"{process} needs a restart after an internal error in {exception}. No acknowledged write is lost, but "
-        f"a part of the process may have stopped. {how}, and {further} (docs/guides/repair.md#an-internal-error)"
+        f"{process} needs a restart after an internal error in {exception}. No acknowledged write is lost, "
+        f"but a part of the process may have stopped. {how}, and {further} "
+        "(docs/guides/repair.md#an-internal-error)"
     )
     return Finding(Level.TROUBLE, INTERNAL_ERROR, text, exception=exception)
 

@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from ironkv.errors import FatalError
+from ironkv.errors import FatalError, FatalInternalError
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
@@ -103,4 +103,5 @@ class LateServer:
 
     def _fail(self, error: Exception) -> None:
         """Make the node exit. Otherwise it would run without probes and metrics, and nobody would know."""
-        raise FatalError(f"the HTTP server cannot be loaded: {error!r}") from error
+        kind = FatalError if isinstance(error, ImportError | OSError) else FatalInternalError
+        raise kind(f"the HTTP server cannot be loaded: {error!r}") from error

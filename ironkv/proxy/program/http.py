@@ -45,6 +45,11 @@ class _ProxyMetrics(Collector):
         trackers = [shard.tracker for shard in proxy.shards.all]
         for name, text in COUNTERS.items():
             yield CounterMetricFamily(f"ironkv_proxy_{name}", text, value=getattr(proxy.statistics, name))
+        yield CounterMetricFamily(
+            "ironkv_proxy_internal_errors",
+            "Unexpected exceptions. After the first one, the proxy needs a restart.",
+            value=proxy.internal_errors.count,
+        )
         log = log_status()
         yield CounterMetricFamily(
             "ironkv_proxy_log_lost_lines", "Log lines that could not be written.", value=log.lost_lines

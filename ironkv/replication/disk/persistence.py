@@ -40,9 +40,9 @@ from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.advice import how_to_skip
 from ironkv.storage.directory import DataDirectory, replacing
 from ironkv.storage.disk_space import DiskSpace
-from ironkv.storage.io_thread import Done, IoThread
+from ironkv.storage.io_thread import Done, IoThread, fatal_error_for, is_disk_error
 from ironkv.storage.journal import Journal
-from ironkv.storage.journal_writer import JournalWriter, fatal_error_for
+from ironkv.storage.journal_writer import JournalWriter
 from ironkv.storage.page_cache import drop_cached_pages
 from ironkv.storage.snapshots import transfer
 from ironkv.storage.snapshots.hasher import StateHasher
@@ -174,14 +174,15 @@ class Persistence:
         self._saved_changes = self._begun_changes = 0
         """Values of `counters.changes` when the newest snapshot began, and when the current one did."""
 
-    def cannot_apply(self, entry: Entry, fault: FatalError) -> FatalError:
-        """Return the fatal error, extended by advice for the operator about the entry."""
+    def cannot_apply(self, entry: Entry, fault: Exception) -> FatalError:
+        """Return the fatal error for an entry whose application has raised `fault`, with advice."""
         if isinstance(fault, TooOld):  # skipping the entry would lose acknowledged writes
             return FatalError(f"entry {entry.index} cannot be applied: {fault}")
         advice = how_to_skip(self.directory.path)
-        if isinstance(fault, FatalInternalError):
+        if isinstance(fault, FatalInternalError) or not isinstance(fault, FatalError):
+            cause = str(fault) if isinstance(fault, FatalError) else repr(fault)
             return FatalInternalError(
-                f"entry {entry.index} cannot be applied: {fault}. If neither a restart nor an upgrade helps, "
+                f"entry {entry.index} cannot be applied: {cause}. If neither a restart nor an upgrade helps, "
                 f"{advice}"
             )
         return FatalError(
@@ -499,7 +500,7 @@ class Persistence:
 
     def _trim_failed(self, error: BaseException) -> None:
         def fail() -> None:
-            raise fatal_error_for(error, "deleting old entries from")
+            raise fatal_error_for(error, "deleting old entries from the journal (the Raft log on disk)")
 
         self._env.scheduler.run_from_thread(fail)
 
@@ -605,6 +606,9 @@ class Persistence:
             if lost_for_good(error):
                 # LMDB rejects everything until it is opened again, so no snapshot could be taken or received.
                 raise FatalError(f"{error}. Check the disk before starting again") from error
+            # `done` reports a failed disk or a lack of memory, and the work is repeated later.
+            if isinstance(error, Exception) and not (is_disk_error(error) or isinstance(error, MemoryError)):
+                self._env.scheduler.report(work, error)
             done(error)
 
         self._worker.do(work, lambda error: self._env.scheduler.run_from_thread(lambda: done_on_loop(error)))

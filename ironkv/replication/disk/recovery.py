@@ -153,7 +153,7 @@ class Recovery:
                 began = persistence.monotonic_ms()
                 try:
                     machine.apply(entry)
-                except FatalError as fault:
+                except Exception as fault:
                     raise persistence.cannot_apply(entry, fault) from fault
                 persistence.compaction.advanced(
                     entry.index, len(entry.data), persistence.monotonic_ms() - began

@@ -42,9 +42,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, Final, Protocol
 
-from ironkv.errors import FatalError
+from ironkv.errors import FatalError, FatalInternalError
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.storage.io_thread import Done
+from ironkv.storage.io_thread import Done, fatal_error_for
 from ironkv.storage.snapshots.store import (
     Damaged,
     Manifest,
@@ -269,13 +269,8 @@ class SnapshotSender:
         if self._offered.get(peer) is not offer or not self._holds(manifest):
             return  # the snapshot was pruned or found to be corrupt while it was being read
         if error is not None:
-            raise (
-                error
-                if isinstance(error, FatalError)
-                else FatalError(
-                    f"snapshot {manifest.index} in {self._snapshots.path} could not be read for sending it "
-                    f"to {peer}: {error!r}. Check the disk before starting again"
-                )
+            raise fatal_error_for(
+                error, f"reading snapshot {manifest.index} in {self._snapshots.path} for {peer}"
             )
         part: list[list[bytes]] = []
         size = 0
@@ -528,7 +523,7 @@ class SnapshotReceiver:
             keyspace.close()
             if has_discarded:
                 self._snapshots.forget_above(manifest.index - 1)
-                raise FatalError(
+                raise FatalInternalError(
                     f"snapshot {manifest.index} cannot be loaded, and this node has already dropped its "
                     "previous data from memory. Restart the node, which will load that data from disk"
                 )
@@ -558,7 +553,7 @@ class SnapshotReceiver:
             )
             failed()
         except MemoryError as error:
-            raise FatalError(
+            raise FatalInternalError(
                 f"snapshot {manifest.index} does not fit into memory together with this node's old data. "
                 "Restart the node, which will then load only the new snapshot"
             ) from error

@@ -476,7 +476,9 @@ class Process(OpenNode):
 
     def fail(self, fault: FatalError) -> None:
         cause = sys.exception()
-        if isinstance(cause, Violation):
+        while cause is not None and not isinstance(cause, Violation):
+            cause = cause.__cause__
+        if cause is not None:
             raise Broken(str(cause)) from cause  # a check failed inside the node's code
         raise Stopped(fault)
 
