@@ -253,6 +253,18 @@ def test_a_busy_channel_closes_no_other_subscriber(small: VirtualProxy, subscrib
     assert (texts(app), app.is_closed) == ([b"kept"], False)
 
 
+def test_notifications_for_many_keys_close_only_those_who_may_want_them(small: VirtualProxy) -> None:
+    notify(small.cluster, *small.cluster.names)
+    quiet = small.client()
+    watcher = small.client()
+    quiet.ask("SUBSCRIBE quiet")
+    link_of(small).is_cut = True
+    watcher.ask("SUBSCRIBE __keyspace@0__:key0")
+    publish_unheard(small, "MSET " + " ".join(f"key{number} v" for number in range(50)), "PUBLISH quiet 1")
+    small.fail_over()
+    assert (texts(quiet), quiet.is_closed, watcher.is_closed) == ([b"1"], False, True)
+
+
 def test_idle_subscribers_keep_up_with_the_results_of_other_clients(
     small: VirtualProxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:

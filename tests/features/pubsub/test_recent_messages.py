@@ -30,13 +30,13 @@ def test_a_subscriber_gets_exactly_its_messages_or_a_gap(seed: int, monkeypatch:
         text = bytes(chance.choice((0, 10, 2_000)))
         recent.add(*key, text, position)
         published.append((key, text, position))
-        origin = chance.choice((LOG, 7))
+        origin = chance.choice((LOG, EVENTS, 7))
         number = position[1] - chance.randrange(8)
         found = recent.after(origin, number, [(False, b"2"), (True, b"3")], lambda name: name[:1] == b"1")
         expected = [
             (key, text, position)
             for key, text, position in published
-            if (position[0] == 7) == (origin == 7) and position[1] > number
+            if position[0] == origin and position[1] > number
             if key in ((False, b"2"), (True, b"3"), (False, b"1"), (False, b"10"), (False, b"11"))
         ]
         assert found is None or [each[1:] for each in sorted(found)] == expected
