@@ -12,8 +12,11 @@ from pathlib import Path
 import pytest
 
 from ironkv.admin.client.connection import ErrorReply
+from ironkv.exit_status import TEMPORARY_FAILURE
 from ironkv.testing import Cluster, surroundings, wait_for
 from tests.cluster.conftest import CALM, REJECTING
+from tests.cluster.planted_exceptions import PlantedExceptions, pid_of
+from tests.health.observers import tool
 from tests.write_load import WriteLoad
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -80,6 +83,21 @@ def restart_all(cluster: Cluster, programs: Path, heading: str = "Rolling restar
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     with Cluster(parent=tmp_path, settings=CALM | REJECTING) as running:
         yield running
+
+
+def test_rolling_restart_works_while_all_nodes_ask_for_a_restart(tmp_path: Path) -> None:
+    planted = PlantedExceptions(tmp_path, "ironkv.features.memory.eviction.Eviction.check")
+    with Cluster(parent=tmp_path, settings=CALM, environment=planted.environment) as cluster:
+        for node in cluster.nodes:
+            planted.raise_once("check", pid_of(node))
+
+        def all_ask() -> bool:
+            status, document = tool("status", cluster.nodes[0])
+            return status == TEMPORARY_FAILURE and len(document["problems"]) == len(cluster.nodes)
+
+        wait_for(all_ask, "all nodes ask for a restart", pause=0.2)
+        restart_all(cluster, tmp_path / "programs")
+        assert tool("status", cluster.nodes[0])[0] == 0
 
 
 @pytest.mark.nightly  # the next test runs the upgrade's loop in the default mode

@@ -17,6 +17,7 @@ WITHOUT_COMMANDS = {
     "Users from a file",
     "Renew certificates and rotate secrets",
     "A connection fails",
+    "An internal error",
     "Host names and DNS",
     "Change an address in the production setup",
     "Flushed data stays on the disk",

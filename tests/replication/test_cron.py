@@ -19,11 +19,11 @@ class _Loop:
         self.ready: deque[Callable[[], None]] = deque()
         self.later: list[tuple[float, Callable[[], None]]] = []
 
-    def call_soon(self, work: Callable[[], None]) -> None:
+    def run_soon(self, work: Callable[[], None]) -> None:
         self.ready.append(work)
 
-    def call_later(self, delay_s: float, work: Callable[[], None]) -> None:
-        self.later.append((self.now_s + delay_s, work))
+    def run_later(self, delay_ms: float, work: Callable[[], None]) -> None:
+        self.later.append((self.now_s + delay_ms / 1000, work))
 
     def guard(self, work: Callable[..., None], *arguments: float) -> None:
         work(*arguments)
