@@ -85,6 +85,8 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield running
 
 
+@pytest.mark.system
+@pytest.mark.slow
 def test_rolling_restart_works_while_all_nodes_ask_for_a_restart(tmp_path: Path) -> None:
     planted = PlantedExceptions(tmp_path, "ironkv.features.memory.eviction.Eviction.check")
     with Cluster(parent=tmp_path, settings=CALM, environment=planted.environment) as cluster:
