@@ -88,6 +88,8 @@ class Counts(NamedTuple):
     """Calls that have raised an exception."""
     call_s: float = 0.0
     """Longest call since the fault began. A call that never returned counts for as long as it was watched."""
+    has_resumed: bool = True
+    """False if the pause has outlasted the trial, because the worker or the producer hangs."""
 
 
 class Access(NamedTuple):
@@ -261,7 +263,8 @@ class UnderLoad(Running):
         now = time.monotonic()
         queued = self._client.llen(self._workload.queue) if self._workload.queue else 0
         is_hung = queued > 0 and now > self.last_progress + IDLE_S
-        moments.append(now if is_hung else max(moments[-1], self._load.ended))
+        has_resumed = not is_hung and self.last_progress > self._load.ended - IDLE_S
+        moments.append(max(moments[-1], self._load.ended) if has_resumed else now)
         latencies = [
             min(each.ended, now) - each.began
             for each in self._calls.values()
@@ -289,6 +292,7 @@ class UnderLoad(Running):
             hung=int(is_hung),
             failed=sum(each.has_failed for each in calls),
             call_s=max((min(each.ended, now) - each.began for each in since_fault), default=0),
+            has_resumed=has_resumed,
         )
 
     def write_calls(self, path: Path, fault: Period) -> None:

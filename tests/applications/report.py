@@ -20,18 +20,18 @@ def harms_of(counts: Counts) -> list[str]:
     return [harm.times(number) for field, harm in HARMS.items() if (number := getattr(counts, field))]
 
 
-def disturbance_of(counts: Counts) -> str:
-    """Return the errors, if any, and the longest pause, such as `12 errors, 47 s pause`."""
-    errors = {0: "", 1: "1 error, "}.get(counts.errors, f"{counts.errors:,} errors, ")
-    return f"{errors}{'over ' * counts.hung}{counts.pause_s:.{int(counts.pause_s < 10)}f} s pause"
+def disturbance_of(counts: Counts) -> list[str]:
+    """Return the errors, if any, and the longest pause, such as `12 errors` and `47 s pause`."""
+    errors = {0: [], 1: ["1 error"]}.get(counts.errors, [f"{counts.errors:,} errors"])
+    over = "" if counts.has_resumed else "over "
+    return [*errors, f"{over}{counts.pause_s:.{int(counts.pause_s < 10)}f} s pause"]
 
 
 def markdown(rows: Sequence[Row]) -> str:
     """Return the sections of the page that follow `MARK`."""
-    runs = ", and ".join(sorted({f"{row.version} with the seed {row.plan.seed}" for row in rows}))
     parts = [
         "## Results",
-        f"These are the results of {runs}. A cell with only a pause means that nothing else went wrong.",
+        f"These are the results of {_runs(rows)}. If a cell has only a pause, nothing else went wrong.",
     ]
     for application in WORKLOADS:
         if any(application == name for row in rows for name, _ in row.plan.cells):
@@ -42,12 +42,22 @@ def markdown(rows: Sequence[Row]) -> str:
     return "\n\n".join(parts) + "\n"
 
 
+def _runs(rows: Sequence[Row]) -> str:
+    """Return the version and the seed. If the rows were measured with several, name the rows of each."""
+    faults: dict[str, list[str]] = {}
+    for row in rows:
+        faults.setdefault(f"{row.version} with the seed {row.plan.seed}", []).append(f"`{row.plan.fault}`")
+    if len(faults) == 1:
+        return next(iter(faults))
+    return ", and of ".join(f"{run} ({', '.join(names)})" for run, names in faults.items())
+
+
 def _cells(rows: Sequence[Row], application: str) -> str:
     def cell(counts: Counts | None, *, is_red: bool = False) -> str:
         if counts is None:
             return "not run"
         harms = ["✗ breaks its rule"] * is_red + harms_of(counts)
-        return "<br>".join([*(f"**{each}**" for each in harms), disturbance_of(counts)])
+        return "<br>".join([*(f"**{each}**" for each in harms), *disturbance_of(counts)])
 
     lines = []
     for row in rows:

@@ -119,7 +119,7 @@ def _print_row(row: Row, logs: Path) -> None:
     for application, settings in row.plan.cells:
         name = f"{application}-{settings}"
         ironkv, redis = (
-            ", ".join([f"{each.accepted} jobs", *report.harms_of(each), report.disturbance_of(each)])
+            ", ".join([f"{each.accepted} jobs", *report.harms_of(each), *report.disturbance_of(each)])
             for each in (row.ironkv.counts[name], row.redis.counts[name])
         )
         print(f"  {'✗' if name in problems else '✓'} {name:24} IronKV {ironkv:55} Redis {redis}")

@@ -19,6 +19,7 @@ README: Final = ROOT / "README.md"
 BLOCK: Final = re.compile(r"(?<=<!-- measured: machine-loss -->\n).*?(?=<!-- end -->)", re.DOTALL)
 NOTICED: Final = HARMS | {"failed": Harm("call", "failed")}
 """The fields of `Counts` that must be 0 on IronKV."""
+UNHARMED: Final = "no loss, no error"
 IN_README: Final = ("lost", "failed", "repeated", "hung", "exits")
 
 
@@ -80,7 +81,7 @@ def readme_table(results: Sequence[Result]) -> str:
         cells = []
         for setup in setups:
             runs = _runs(results, fault, setup, "Celery")
-            cells.append(", ".join([*(_harms(runs, IN_README) or ["no loss, no error"]), _pause(runs)]))
+            cells.append(", ".join([*(_harms(runs, IN_README) or [UNHARMED]), _pause(runs)]))
         rows.append([title, *cells])
     return table(["Celery, when the primary's", *(SETUPS[setup].title for setup in setups)], rows)
 
@@ -91,7 +92,7 @@ def _runs(results: Iterable[Result], fault: str, setup: str, name: str) -> list[
 
 def _cell(results: Sequence[Result], fault: str, setup: str, name: str) -> str:
     runs = _runs(results, fault, setup, name)
-    parts = _harms(runs, NOTICED) or ["no job lost or repeated, no call failed"]
+    parts = _harms(runs, NOTICED) or [UNHARMED]
     if not name.endswith(NO_BACKLOG):  # without a backlog, the worker also pauses for lack of jobs
         parts.append(_pause(runs))
     parts.append(f"{_range(each.accepted for each in runs)} jobs accepted")

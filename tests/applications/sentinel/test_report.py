@@ -35,7 +35,7 @@ def test_a_cell_gives_the_range_of_the_runs_in_words() -> None:
         result("redis", 1, pause_s=30.2),
         result("redis", 2, pause_s=115.9, hung=1, lost=3),
     ]
-    of_ironkv = "no job lost or repeated, no call failed<br>0.5 to 0.7 s pause<br>100 to 120 jobs accepted"
+    of_ironkv = "no loss, no error<br>0.5 to 0.7 s pause<br>100 to 120 jobs accepted"
     of_redis = "**0 to 3 jobs lost**<br>**worker hung in 1 of 2 runs**<br>30 to over 115 s pause"
     assert f"| Celery | {of_ironkv} | {of_redis}<br>100 jobs accepted |" in report.tables(results)
 
