@@ -59,6 +59,21 @@ def edits(installed: Mapping[str, bytes], passwords: Mapping[str, str]) -> dict[
     }
 
 
+def valid_hashes(folder: Path) -> dict[str, list[str]]:
+    """Return the hashes of the passwords that the folder's cluster should accept, by user.
+
+    While the cluster has not been told of an edit, clients still use the old password, so that one counts
+    too. Raises Refused, OSError.
+    """
+    hashes = {}
+    for user in ALL_USERS:
+        hashes[user] = [password_hash(read_secret(folder / f"{user}.secret"))]
+        if (file := folder / f"{user}.secret.old").exists():
+            old = read_secret(file)
+            hashes[user].append(password_hash(old) if user == ADMIN else old.removeprefix("#"))
+    return hashes
+
+
 def print_unfinished_changes(folder: Path) -> None:
     """Print the commands that tell the cluster of each edited password."""
     edited = [user for user in ALL_USERS if (folder / f"{user}.secret.old").exists()]
@@ -140,8 +155,11 @@ def judge_rejection(folder: Path, access: Access) -> Finding | None:
     if old.exists():
         remedy = f"If the cluster has the password in {ADMIN_SECRET} already, delete {old}"
         return trouble("passwords", f"the cluster rejects the password in {old}. {remedy}")
+    quoted = shlex.quote(str(folder))
     return trouble(
         "passwords",
         f"the cluster rejects the password in {folder / ADMIN_SECRET}. If you have edited that file, run "
-        f"`ironkv init --dir {shlex.quote(str(folder))}`, which prints the commands that complete the change",
+        f"`ironkv init --dir {quoted}`, which prints the commands that complete the change. If you have "
+        f"restored a backup, write the password of that time into {old} first, or repeat the restore with "
+        f"`--passwords {quoted}`, which discards the writes since the restore",
     )

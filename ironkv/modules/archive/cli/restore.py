@@ -11,8 +11,9 @@ from __future__ import annotations
 import argparse
 import shlex
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, nullcontext
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -22,6 +23,7 @@ from ironkv.cli.offline import reset_time
 from ironkv.cli.offline.create import must_be_empty
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, as_json, counted, line
+from ironkv.cli.production import passwords
 from ironkv.modules.archive.cli import backups, restore_shards
 from ironkv.modules.archive.cli.restore_steps import (
     Limit,
@@ -37,7 +39,9 @@ from ironkv.modules.archive.cli.restore_steps import (
 from ironkv.modules.archive.store import shard_histories
 from ironkv.modules.archive.store.histories import History
 from ironkv.modules.shards.cli import one_shard
+from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.views import NO_EXPIRY_MS
 from ironkv.storage.snapshots.store import Manifest
 
@@ -112,6 +116,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--history", action="append", default=[], metavar="ID",
         help="with a URL: the history to restore, if several are possible; may be repeated for other shards",
     )  # fmt: skip
+    parser.add_argument(
+        "--passwords", type=arguments.path, metavar="DIR",
+        help="give the users of `ironkv init` the passwords in its folder DIR, not those in the backup",
+    )  # fmt: skip
     reset_time.add_option(parser)
     arguments.add_identities(parser)
     arguments.add_json(parser)
@@ -136,7 +144,10 @@ def run(options: argparse.Namespace) -> int:
     except FileExistsError as error:
         raise FileExistsError(f"{error}. {IN_PLACE}") from None
     limit = limit_at(options.at)
-    if restore_shards.is_wanted(options):
+    has_shards = restore_shards.is_wanted(options)
+    if options.passwords and (has_shards or options.rejoin):
+        raise WrongUsage("--passwords works only for a cluster without shards")
+    if has_shards:
         return restore_shards.run(options, limit)
     with ExitStack() as stack:
         shard = _plan(options, _read_log(options, limit, stack))
@@ -193,7 +204,9 @@ def _history_of_shard(options: argparse.Namespace, named: History, at_ms: int) -
 
 def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
     """Return the plan for restoring one log. For a shard's log, --rejoin or --unsharded must say how."""
-    if not (options.rejoin or options.unsharded or options.reset_time or _may_be_in_migration(section)):
+    hashes = passwords.valid_hashes(options.passwords) if options.passwords else {}
+    changes_state = options.rejoin or options.unsharded or options.reset_time or hashes
+    if not (changes_state or _may_be_in_migration(section)):
         refuse_shard = partial(one_shard.check, options=options)
         return NewShard(options.cluster, options.into, section, None, options.joinable, refuse_shard)
 
@@ -205,10 +218,23 @@ def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
         one_shard.adapt(machine.keyspace, options, wants_newest=wants_newest)
         if options.reset_time:
             reset_time.apply(machine.keyspace)
+        _replace_passwords(machine.keyspace, hashes)
         one_shard.begin_history(machine.keyspace, options)
         return machine, term
 
     return NewShard(options.cluster, options.into, section, adapted, options.joinable or options.rejoin)
+
+
+def _replace_passwords(keyspace: Keyspace, hashes: Mapping[str, Sequence[str]]) -> None:
+    """Give users the passwords with these hashes, which are in the form of ACL GETUSER, and no others.
+
+    A user without a stored password stays as it is, because `default` then follows the nodes' `requirepass`.
+    """
+    for name, valid in hashes.items():
+        user = keyspace.tables.users.get(name.encode())
+        if user is not None and user.passwords:
+            with keyspace.tables.changing(Tables.users) as users:
+                users[user.name] = replace(user, passwords=tuple(map(str.encode, dict.fromkeys(valid))))
 
 
 def _may_be_in_migration(section: ReplaySection) -> bool:
