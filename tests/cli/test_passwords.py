@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -13,6 +15,7 @@ from ironkv.cli.production.inventory import read_secret
 from ironkv.state.commands.acl.users import Accounts
 from tests.modules.archive.helpers import ironkv
 from tests.modules.shards.cli.test_shard_directories import Log, backup_of
+from tests.state.commands.local import Local
 
 pytestmark = pytest.mark.system
 
@@ -64,3 +67,77 @@ def test_doctor_leads_out_of_a_restore_with_old_passwords(folder: Path) -> None:
     assert f"{folder}/admin.secret.old" in advice
     (folder / "admin.secret.old").write_text("the-password-of-that-time")
     assert "ACL SETUSER admin" in ironkv("init", "--dir", folder).out
+
+
+def run_with_redis_cli(folder: Path, script: str, command: str) -> str:
+    """Return the output of a shell command with `tools.env`, where `script` stands in for redis-cli."""
+    program = folder.parent / "redis-cli"
+    program.write_text(f"#!/bin/sh\n{script}\n")
+    program.chmod(0o700)
+    environment = {"PATH": f"{folder.parent}:{os.environ['PATH']}"}
+    words = ["sh", "-ec", f". {folder}/tools.env\n{command}"]
+    return subprocess.run(words, env=environment, capture_output=True, check=True, timeout=60).stdout.decode()
+
+
+def printed_commands(folder: Path) -> list[str]:
+    return [line for line in ironkv("init", "--dir", folder).out.splitlines() if "ACL SETUSER" in line]
+
+
+def request_of(folder: Path, command: str) -> list[bytes]:
+    """Return the request that a printed command sends."""
+    script = 'echo raft_leader:node1 "$@" "$(cat)"'
+    sent = run_with_redis_cli(folder, script, command).removesuffix("\n")
+    return sent[sent.index("ACL") :].encode().split(b" ")
+
+
+@pytest.mark.parametrize("ending", ["\r\n", " \n"])
+def test_whitespace_is_no_part_of_a_password(folder: Path, ending: str) -> None:
+    (folder / "admin.secret").write_bytes(f"the-edited-password{ending}".encode())
+    for command in printed_commands(folder):
+        assert request_of(folder, command)[-1] == b">the-edited-password"
+    script = 'printf %s "$REDISCLI_AUTH"'
+    for command in ("redis-cli -h node1", "IRONKV_PASSWORD= redis-cli -h node1"):
+        assert run_with_redis_cli(folder, script, command) == "the-edited-password"
+
+
+def test_both_passwords_of_default_work_during_a_change(folder: Path) -> None:
+    old = read_secret(folder / "default.secret")
+    (folder / "default.secret").write_text("the-edited-password")
+    local = Local()
+    accounts = Accounts(local.keyspace, lambda: (old,), {})
+    for command, is_old_valid in zip(printed_commands(folder), (True, False), strict=True):
+        local.ask(request_of(folder, command))
+        assert accounts.accepts(b"default", b"the-edited-password")
+        assert accounts.accepts(b"default", old.encode()) == is_old_valid
+
+
+def test_second_run_repeats_the_last_command_for_admin(folder: Path) -> None:
+    (folder / "admin.secret").write_text("the-edited-password")
+    add_new, remove_old = printed_commands(folder)
+    request_of(folder, add_new)
+    assert printed_commands(folder) == [remove_old]
+    assert printed_commands(folder) == []
+
+
+LEADS = "printf 'raft_member:1\\r\\nraft_leader:node3\\r\\n'"
+CUT_OFF = "printf 'raft_leader:\\r\\nraft_member:1\\r\\n'"
+REMOVED = "printf 'raft_member:0\\r\\nraft_leader:node3\\r\\n'"
+DOWN = "exit 1"
+
+
+@pytest.mark.parametrize(
+    ("states", "chosen"),
+    [
+        ((LEADS, LEADS, LEADS), "node1"),
+        ((CUT_OFF, LEADS, LEADS), "node2"),
+        ((REMOVED, "exec sleep 30", LEADS), "node3"),
+        ((DOWN, CUT_OFF, DOWN), "node2"),
+        (("echo NOAUTH", DOWN, DOWN), "node1"),
+    ],
+)
+def test_redis_cli_prefers_a_node_that_knows_a_leader(
+    folder: Path, states: tuple[str, ...], chosen: str
+) -> None:
+    cases = "".join(f"*node{number}*) {state} ;; " for number, state in enumerate(states, 1))
+    script = f'case "$*" in *GET*) printf %s "$2"; exit ;; esac; case $2 in {cases} esac'
+    assert run_with_redis_cli(folder, script, "redis-cli GET key") == chosen

@@ -195,11 +195,12 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
         OWN_SETTINGS: own.as_string().encode(),
         CREDENTIALS: credentials.encode(variables),
     }
+    last_bundle = passwords.last_bundle(folder, before.hosts)
     if before.hosts:
         stored = {name: read_secret(folder / f"{name}.secret") for name in SECRETS}
         # This is saved first, because the bundles that are about to be replaced may have the only copy of
         # the administrator's working password.
-        _write(folder, passwords.edits_since_last_run(folder, before.hosts, stored))
+        _write(folder, passwords.edits_since_last_run(folder, last_bundle, stored))
         admin = admin_password(folder)
         key = (folder / AUTHORITY_KEY).read_bytes()
         trusted = (folder / AUTHORITY).read_bytes()
@@ -271,7 +272,7 @@ def _update(folder: Path, options: argparse.Namespace) -> list[str]:
         )
         print(with_full_paths(note))
     _print_next_steps(folder, before, inventory, settings)
-    passwords.print_unfinished_changes(folder)
+    passwords.print_unfinished_changes(folder, last_bundle)
     return hosts
 
 

@@ -7,7 +7,7 @@ either of them in the same way:
     ca.pem         the certificate authority
     admin.secret   the password of the user `admin`; admin.secret.old overrides it (see `passwords`)
     tools.env      the same connection and the archive's credentials as environment variables, for a shell
-    bin/redis-cli  runs the real redis-cli with that connection, at the first node that answers
+    bin/redis-cli  runs the real redis-cli with that connection, at the first node that knows a leader
 """
 
 from __future__ import annotations
@@ -57,20 +57,37 @@ _REDIS_CLI: Final = """\
 PATH=$(printf '%s\\n' "$PATH" | tr : '\\n' | grep -vxF -e "${{0%/*}}" -e "${{0%/*}}/" | paste -s -d : -)
 
 # Older versions of redis-cli have no timeout, and would wait minutes for a dead machine.
-answers() (
-    unset REDISCLI_AUTH
-    redis-cli -h "$1" -p {port} --tls --cacert {folder}/ca.pem PING &
+status_of() (
+    export REDISCLI_AUTH="{password}"
+    redis-cli -h "$1" -p {port} --tls --cacert {folder}/ca.pem --user admin INFO raft &
     probe=$!
-    (sleep 3; kill $probe) &
+    (sleep 3; kill $probe) >/dev/null &
     trap "kill $! || true" EXIT
     wait $probe
-) </dev/null >/dev/null 2>&1
+) </dev/null 2>/dev/null
 
-for host in {hosts}; do
-    case " $* " in *" -h "* | *" -u "*) break ;; esac
-    if test "$host" = {last_host} || answers "$host"; then break; fi
-    echo "note: $host does not answer" >&2
-done
+# Like the other tools, prefer a member that knows a leader, and then any node that answers.
+set_host() {{
+    host={first_host}
+    case " $* " in *" -h "* | *" -u "*) return ;; esac
+    if test "$host" = {last_host}; then return; fi
+    answering=
+    for host in {hosts}; do
+        if ! status=$(status_of "$host"); then
+            echo "note: $host does not answer" >&2
+            continue
+        fi
+        case $status in
+            *raft_member:0*) ;;
+            *raft_leader:[![:space:]]* | *NOAUTH* | *NOPERM*) return ;;
+        esac
+        echo "note: $host does not know a leader" >&2
+        answering=${{answering:-$host}}
+    done
+    host=${{answering:-$host}}
+}}
+
+set_host "$@"
 REDISCLI_AUTH=${{IRONKV_PASSWORD:-{password}}}
 export REDISCLI_AUTH
 exec redis-cli -h "$host" -p {port} --tls --cacert {folder}/ca.pem --user "${{IRONKV_USER:-admin}}" "$@"
@@ -130,7 +147,8 @@ class Inventory(NamedTuple):
     def shell_files(self, folder: Path) -> dict[str, bytes]:
         """Return the content of `tools.env` and `bin/redis-cli` for a folder. Neither contains a secret."""
         quoted = shlex.quote(str(folder.absolute()))
-        password = f"$(cat {quoted}/{ADMIN_SECRET}.old 2>/dev/null || cat {quoted}/{ADMIN_SECRET})"
+        file = f"{quoted}/{ADMIN_SECRET}"
+        password = secret_in_shell(f"{{ cat {file}.old 2>/dev/null || cat {file}; }}")
         values = {"folder": quoted, "password": password}
         credentials = f"generated/{node_id(self.host)}.env" if self.host else CREDENTIALS
         environment = _TOOLS_ENV.format(
@@ -138,7 +156,9 @@ class Inventory(NamedTuple):
         )
         # On a node's machine, a command such as SHUTDOWN must not reach another node.
         hosts = [self.host] if self.host else self.hosts
-        script = _REDIS_CLI.format(hosts=" ".join(hosts), last_host=hosts[-1], port=self.port, **values)
+        script = _REDIS_CLI.format(
+            hosts=" ".join(hosts), first_host=hosts[0], last_host=hosts[-1], port=self.port, **values
+        )
         return {"tools.env": os.fsencode(environment), "bin/redis-cli": os.fsencode(script)}
 
 
@@ -175,6 +195,14 @@ def admin_password(folder: Path) -> str:
     """Return the password of `admin` that the cluster knows. Raises Refused, OSError."""
     old = folder / f"{ADMIN_SECRET}.old"
     return read_secret(old if old.exists() else folder / ADMIN_SECRET)
+
+
+def secret_in_shell(command: str) -> str:
+    """Return a shell expression for the secret that `command` prints, which agrees with `read_secret`.
+
+    An editor may have added a space or a carriage return, which `$(cat FILE)` would keep.
+    """
+    return f"$({command} | tr -d '[:space:]')"
 
 
 def read_secret(file: Path) -> str:

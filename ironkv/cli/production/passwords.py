@@ -27,24 +27,30 @@ from ironkv.cli import output
 from ironkv.cli.failure import Refused
 from ironkv.cli.pages import with_full_paths
 from ironkv.cli.production import bundle
-from ironkv.cli.production.inventory import ADMIN, ADMIN_SECRET, admin_password, read_secret
+from ironkv.cli.production.inventory import ADMIN, ADMIN_SECRET, admin_password, read_secret, secret_in_shell
 from ironkv.cli.production.node_file import USERS, password_hash
 
 ALL_USERS: Final = (*USERS, "default")
 GUIDE: Final = "docs/guides/security.md#change-a-password-in-the-production-setup"
 
 
-def edits_since_last_run(
-    folder: Path, hosts: Sequence[str], passwords: Mapping[str, str]
-) -> dict[str, bytes]:
-    """Return the files `USER.secret.old` that the folder needs now. Raises OSError."""
+def last_bundle(folder: Path, hosts: Sequence[str]) -> dict[str, bytes]:
+    """Return the files in a bundle from the previous run, or none if there is no bundle. Raises OSError."""
     for host in hosts:
-        with contextlib.suppress(FileNotFoundError, Refused):  # `init` is about to repair such a bundle
-            with (folder / bundle.file_name(host)).open("rb") as stream:
-                found = edits(bundle.unpack(stream), passwords)
-            # After a second edit, the cluster still has the password from before the first one.
-            return {name: content for name, content in found.items() if not (folder / name).exists()}
+        file = folder / bundle.file_name(host)
+        # `init` is about to repair a missing or damaged bundle.
+        with contextlib.suppress(FileNotFoundError, Refused), file.open("rb") as stream:
+            return bundle.unpack(stream)
     return {}
+
+
+def edits_since_last_run(
+    folder: Path, last: Mapping[str, bytes], passwords: Mapping[str, str]
+) -> dict[str, bytes]:
+    """Return the files `USER.secret.old` that the folder needs now. `last` is from `last_bundle`."""
+    found = edits(last, passwords) if last else {}
+    # After a second edit, the cluster still has the password from before the first one.
+    return {name: content for name, content in found.items() if not (folder / name).exists()}
 
 
 def edits(installed: Mapping[str, bytes], passwords: Mapping[str, str]) -> dict[str, bytes]:
@@ -74,12 +80,16 @@ def valid_hashes(folder: Path) -> dict[str, list[str]]:
     return hashes
 
 
-def print_unfinished_changes(folder: Path) -> None:
-    """Print the commands that tell the cluster of each edited password."""
+def print_unfinished_changes(folder: Path, last: Mapping[str, bytes]) -> None:
+    """Print the commands that tell the cluster of each edited password. `last` is from `last_bundle`."""
     edited = [user for user in ALL_USERS if (folder / f"{user}.secret.old").exists()]
+    quoted = shlex.quote(str(folder))
+    if last and ADMIN not in edited and last[ADMIN_SECRET].strip() != admin_password(folder).encode():
+        print(f"\nThe bundles now have the new password of {ADMIN}. Install them, and remove the old one:\n")
+        print(f"  . {quoted}/tools.env")
+        print(f"  {_set_command(folder, ADMIN, 'resetpass')}")
     if not edited:
         return
-    quoted = shlex.quote(str(folder))
     for user in edited:
         print(f"\n{user}.secret has changed. Add the new password to the cluster:\n")
         print(f"  . {quoted}/tools.env")
@@ -100,13 +110,16 @@ def print_unfinished_changes(folder: Path) -> None:
 
 def _add_command(folder: Path, user: str) -> str:
     """Return the command after which the cluster accepts both passwords of a user."""
-    return f"{_set_command(folder, user)} && rm -f {shlex.quote(str(folder / user))}.secret.old"
+    old = f"{shlex.quote(str(folder / user))}.secret.old"
+    # The first stored password of `default` replaces `requirepass`, so the old one must be stored with it.
+    kept = [f"$(cat {old} 2>/dev/null)"] if user == "default" else []
+    return f"{_set_command(folder, user, *kept)} && rm -f {old}"
 
 
 def _set_command(folder: Path, user: str, *rules: str) -> str:
     """Return a command that gives a user the password in its file, without showing that password."""
-    file = shlex.quote(str(folder / f"{user}.secret"))
-    return f"""printf '>%s' "$(cat {file})" | redis-cli -e -x ACL SETUSER {" ".join([user, *rules])}"""
+    password = secret_in_shell(f"cat {shlex.quote(str(folder / user))}.secret")
+    return f"""printf '>%s' "{password}" | redis-cli -e -x ACL SETUSER {" ".join([user, *rules])}"""
 
 
 def judge(folder: Path, access: Access) -> Iterator[Finding]:
@@ -134,7 +147,7 @@ def _differences(folder: Path, user: str, accepted: set[str]) -> Iterator[Findin
             f"correct it. Otherwise load tools.env, and add its password with `{_add_command(folder, user)}`"
         )
         if user == "default":  # which has the password of Redis during a migration
-            text += ", but not while you migrate from Redis"
+            text += ". Run `ironkv init` first to keep the old one, and do neither during a migration"
         yield warning("passwords", text)
     elif len(accepted) > 1:
         clients = "clients and the installed bundles" if user == ADMIN else "clients"
