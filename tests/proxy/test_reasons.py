@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ssl
+
 import pytest
 
 from ironkv.admin.diagnosis import cluster_checks, proxy_checks
@@ -57,6 +59,16 @@ def test_new_connections_fail_while_the_polls_work(
     assert caplog.text.count(failure) == 1
     [finding] = findings(cluster)
     assert failure in finding.text
+
+
+def test_an_unknown_authority_has_a_remedy(cluster: Cluster, proxy: VirtualProxy) -> None:
+    error = ssl.SSLCertVerificationError()
+    error.verify_message = "unable to get local issuer certificate"
+    proxy.connect_error = error
+    proxy.client().send("INCR n")
+    cluster.advance(3_200)
+    [finding] = findings(cluster)
+    assert "install the new proxy.tar" in finding.text
 
 
 def test_a_partition_from_the_leader_is_no_election(cluster: Cluster, proxy: VirtualProxy) -> None:
