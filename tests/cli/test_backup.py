@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -88,8 +89,22 @@ def test_backup_under_load_is_restored_into_a_new_cluster(tmp_path: Path) -> Non
         new.close()
 
 
-def test_leader_without_a_majority_is_not_backed_up_as_current(tmp_path: Path) -> None:
+def test_backup_of_the_leader_waits_for_an_election(tmp_path: Path) -> None:
+    with Cluster(2, parent=tmp_path) as cluster, ThreadPoolExecutor() as pool:
+        leader = cluster.wait_for_leader()
+        (follower,) = cluster.followers()
+        leader.kill()
+        wait_for(lambda: (facts := follower.facts()) and not facts.leader[0], "the leader is missed")
+        status = pool.submit(main, ["backup", str(tmp_path / "b"), "--leader", "--port", str(follower.port)])
+        cluster.start()
+        assert status.result() == 0
+
+
+def test_leader_without_a_majority_is_not_backed_up_as_current(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Until its election timeout, such a node claims to lead, although it may have a successor."""
+    monkeypatch.setattr("ironkv.modules.archive.cli.backup.LEADER_S", 1.0)
     without_lease = {"raft": {**CALM["raft"], "reads": "read_index"}}
     with Cluster(2, parent=tmp_path, settings=without_lease) as cluster:
         leader = cluster.wait_for_leader()

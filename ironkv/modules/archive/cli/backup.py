@@ -43,6 +43,8 @@ from ironkv.storage.snapshots.store import Manifest
 
 ATTEMPTS: Final = 5
 """Maximum number of times that the snapshots are taken while slots move."""
+LEADER_S: Final = 30.0
+"""Seconds for which --leader waits for a leader."""
 
 EPILOG = """\
 examples:
@@ -266,17 +268,17 @@ def _fetch_all(
 
 
 def _choose_node(access: Access, shard: ShardInfo, *, only_leader: bool) -> Access:
-    """Return the node of `shard` to back up, without waiting for an election. Raises Refused if none fits.
+    """Return the node of `shard` to back up. Raises Refused if none fits.
 
     In a cluster without shards, this is normally `access`, the node that the operator has named. In a sharded
     cluster, the shard's leader is preferred, because a follower may not have applied the latest slot move.
-    `only_leader` asks for the leader in both cases.
+    `only_leader` asks for the leader in both cases, and waits for an election.
     """
     if not (shard.name or only_leader):
         return access
     nodes = [access.for_node(each.host, each.port, each.id) for each in shard.members]
     try:
-        with ClusterClient(access, nodes, patience_s=0) as cluster:
+        with ClusterClient(access, nodes, patience_s=LEADER_S if only_leader else 0) as cluster:
             return cluster.find_leader()
     except (NoLeader, ErrorReply) as error:
         failure = error
@@ -287,8 +289,7 @@ def _choose_node(access: Access, shard: ShardInfo, *, only_leader: bool) -> Acce
                 # node has every acknowledged write.
                 return access
             raise failure
-        why = f"{access.host}:{access.port} does not know a leader: retry, or omit --leader"
-        raise Refused(why, exit_status.UNAVAILABLE)
+        raise Refused(f"{failure}. Retry, or omit --leader", exit_status.UNAVAILABLE)
     if not only_leader:
         for node in nodes:
             with contextlib.suppress(Unreachable), node.connect():
