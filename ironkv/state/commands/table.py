@@ -644,7 +644,10 @@ def find(args: Args) -> Command:
     if command.subcommands and len(args) > 1:
         sub = command.subcommands.get(args[1].upper())
         if sub is None:
-            raise CommandError(f"ERR unknown subcommand '{c_text(args[1][:128])}'. Try {command.name} HELP.")
+            advice = (
+                f"{command.name} HELP" if b"HELP" in command.subcommands else f"COMMAND DOCS {command.name}"
+            )
+            raise CommandError(f"ERR unknown subcommand '{c_text(args[1][:128])}'. Try {advice}.")
         command = sub
     if not command.minimum <= len(args) <= command.maximum:
         raise command.wrong_arity()

@@ -139,6 +139,11 @@ def test_client_kill_requires_that_all_filters_match(node: VirtualNode) -> None:
     assert me.transport.closed
 
 
+def test_help_that_an_error_recommends_exists(session: Session) -> None:
+    assert session.do("IRONKV HELP").endswith("Try COMMAND DOCS IRONKV.")
+    assert session.do("COMMAND DOCS IRONKV")
+
+
 def test_help_lists_only_existing_subcommands(session: Session) -> None:
     for container in ("CLIENT", "CONFIG", "COMMAND"):
         first, *lines = session.do(f"{container} HELP")
