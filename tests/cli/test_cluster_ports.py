@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from ironkv import exit_status
+from ironkv.admin.local.nodes import Node, NodeFileSettings
 from ironkv.cli.__main__ import main
 from ironkv.cli.failure import Refused
-from ironkv.cli.local import ports
+from ironkv.cli.local import lifecycle, ports
 from ironkv.cli.local.directory import DEFAULT, ClusterDirectory
 from ironkv.cli.local.ports import PROXY_ABOVE, choose_ports
 from ironkv.cli.online.connection_options import DEFAULTS
@@ -116,3 +117,23 @@ def test_tools_work_at_the_default_address(
         ClusterDirectory(tmp_path / DEFAULT).open().kill_all()
         main(["cluster", "stop", "--dir", str(tmp_path / DEFAULT)])
         gc.collect()
+
+
+def node_with(directory: Path, settings: str) -> Node:
+    (directory / "node1.toml").write_text(settings)
+    return Node(NodeFileSettings.read(directory / "node1.toml"), directory)
+
+
+def test_taken_port_of_an_existing_node_has_a_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lifecycle, "port_is_free", lambda *_: False)
+    monkeypatch.setattr(lifecycle, "port_holder", lambda _: "a server")
+    with pytest.raises(Refused, match=r"Stop that program, .* --port 7500"):
+        lifecycle._check_ports([node_with(tmp_path, "")])
+
+
+@pytest.mark.parametrize("setting", ["ca_cert_file", "cert_file"])
+@pytest.mark.parametrize("name", ["missing.pem", "damaged.pem"])
+def test_error_of_a_tls_port_names_the_file(tmp_path: Path, setting: str, name: str) -> None:
+    (tmp_path / "damaged.pem").write_text("no certificate")
+    with pytest.raises(OSError, match=name):
+        node_with(tmp_path, f'[tls]\nport = 6379\n{setting} = "{name}"').connect()

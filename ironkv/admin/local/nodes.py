@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import ssl
 import sys
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -157,6 +158,18 @@ class Facts:
         return cls(role=LOCKED, term=-1, commit=-1, applied=-1, recovering=False, all={})
 
 
+@contextlib.contextmanager
+def _naming(*files: Path) -> Iterator[None]:
+    """Add the names of the files to an OSError, because the errors of the ssl module lack them."""
+    try:
+        yield
+    except OSError as error:
+        names = " or ".join(dict.fromkeys(map(str, files)))
+        # The number of an SSLError is not an errno.
+        number = errno.EINVAL if isinstance(error, ssl.SSLError) else error.errno
+        raise OSError(number, error.strerror, names) from error
+
+
 class Node(BackgroundProgram):
     """A node on this machine."""
 
@@ -263,11 +276,13 @@ class Node(BackgroundProgram):
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
         if authorities := section.get("ca_cert_file"):
-            context.load_verify_locations(self.directory / authorities)
+            with _naming(self.directory / authorities):
+                context.load_verify_locations(self.directory / authorities)
             context.verify_mode = ssl.CERT_REQUIRED
         if own := self.settings.client_certificate:
-            certificate, key = own
-            context.load_cert_chain(self.directory / certificate, self.directory / key)
+            certificate, key = (self.directory / name for name in own)
+            with _naming(certificate, key):
+                context.load_cert_chain(certificate, key)
         return context
 
     def facts(self, timeout: float = 2.0) -> Facts | None:
