@@ -376,7 +376,9 @@ def restore_into_the_running_cluster(site: Installation) -> None:
 
 
 def restore_as_a_new_cluster(site: Installation) -> None:
+    site.run("redis-cli -e ACL SETUSER admin '>leaked'")
     restore_last_night(site, lambda: site.run("".join(blocks_of("backup.md", "Restore a backup"))))
+    assert "WRONGPASS" in site.attempt("IRONKV_PASSWORD=leaked redis-cli PING")[1]
 
 
 def restore_on_new_machines(site: Installation) -> None:
