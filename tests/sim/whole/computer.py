@@ -381,10 +381,16 @@ class Loop:
     call_soon_threadsafe = call_soon
 
     def call_later(self, delay_s: float, work: Callable[..., Any], *args: Any) -> Timer:
-        computer = self._computer
+        return self._computer.later(delay_s * 1000.0, lambda: work(*args))
+
+
+class FailingLoop(Loop):
+    """Event loop whose guarded and contained work may get a planted exception (`exceptions`)."""
+
+    def call_later(self, delay_s: float, work: Callable[..., Any], *args: Any) -> Timer:
         if getattr(work, "__func__", None) in (Scheduler.guard, Scheduler.contain):
-            args = (computer.cluster.exceptions.run, computer, *args)
-        return computer.later(delay_s * 1000.0, lambda: work(*args))
+            args = (self._computer.cluster.exceptions.run, self._computer, *args)
+        return super().call_later(delay_s, work, *args)
 
 
 class Process(OpenNode):
@@ -406,7 +412,7 @@ class Process(OpenNode):
         """
         super().__init__(settings)
         self.persistence.directory.incarnation = computer.incarnation
-        self.loop: Any = Loop(computer)
+        self.loop: Any = FailingLoop(computer)
         self.scheduler._loop = self.loop
         backlogs = computer.cluster.knobs.chance(f"backlogs of {computer.name}")
         self.links.has_backlog = lambda: backlogs.random() < 0.7  # type: ignore[method-assign]
