@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ironkv.features.cluster.status import MemberStatus, RaftStatus, is_master, is_transferring, raft_status
-from ironkv.replication.members.feature_level import is_held
+from ironkv.replication.members.feature_level import is_pinned
 from ironkv.replication.members.member_health import Health
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
@@ -69,7 +69,7 @@ class Roles(Feature):
         cluster = self.settings.cluster
         yield "raft_founds_alone", int(cluster.enabled and len(cluster.nodes) == 1 and not cluster.join)
         yield "raft_feature_level", raft.feature_level
-        yield "raft_holds_feature_level", int(is_held(self.group))
+        yield "raft_holds_feature_level", int(is_pinned(self.group))
         yield "raft_cluster_id", f"{raft.cluster_id:x}"
         yield "raft_leader", raft.leader or ""
         if not (raft.leader or self.group.loading):  # most clients wait, and never see this error

@@ -5,9 +5,9 @@ peers the highest level that its version supports. The leader logs a higher leve
 support it, for example at the end of a rolling upgrade.
 
 The previous version cannot run at the higher level, so that entry ends the possibility of a rollback. An
-operator can therefore *hold* the level on any member, with the setting `cluster.hold_feature_level`. The
-leader must not overlook a hold, for example because it has just been elected, or the member is down. So the
-leader does not wait to hear of a hold, but needs the consent of each member (`READY_FOR_LEVEL`). A member
+operator can therefore *pin* the level on any member, with the setting `cluster.hold_feature_level`. The
+leader must not overlook a pin, for example because it has just been elected, or the member is down. So the
+leader does not wait to hear of a pin, but needs the consent of each member (`READY_FOR_LEVEL`). A member
 repeats that message until the level has risen, and the leader forgets it when their connection breaks.
 """
 
@@ -30,7 +30,7 @@ def agreed_level(group: Group) -> int:
     return feature_level.OLDEST_PEER if group.settings.cluster.hold_feature_level else feature_level.LEVEL
 
 
-def is_held(group: Group) -> bool:
+def is_pinned(group: Group) -> bool:
     """Return whether this node's setting keeps the cluster below the level that this version supports."""
     level = group.keyspace.feature_level
     return group.settings.cluster.hold_feature_level and feature_level.INITIAL < level < feature_level.LEVEL
@@ -133,8 +133,8 @@ class FeatureLevel(ReplyReceiver):
         behind = [member for member, level in agreed.items() if level < wanted]
         if outdated := [member for member in behind if supported.get(member, 0) < wanted]:
             return f"upgrade {', '.join(outdated)}"
-        if holding := [each for each in behind if each in self._consents or each == group.settings.node.id]:
-            return f"set cluster.hold_feature_level to no on {', '.join(holding)}"
+        if pinning := [each for each in behind if each in self._consents or each == group.settings.node.id]:
+            return f"set cluster.hold_feature_level to no on {', '.join(pinning)}"
         if missing := [member for member in behind if not group.links.online(member)]:
             return f"start {', '.join(missing)}"
         return ""
