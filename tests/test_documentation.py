@@ -10,6 +10,7 @@ import pytest
 
 from ironkv import __version__
 from ironkv.modules import NAMES
+from tests.deploy.chart import CHART_VERSION
 from tools.docs import reference
 
 pytestmark = pytest.mark.lint
@@ -52,8 +53,11 @@ def test_nothing_installs_the_bare_name() -> None:
 
 
 def test_examples_show_this_version() -> None:
-    shown = shown_to_users(r"(?:ironkv[ :-]|image\.tag=)(\d+\.\d+\.\d+)")
-    assert {version for _, version in shown} == {__version__}, shown
+    number = r"(\d+\.\d+\.\d+(?:rc\d+|-rc\.\d+)?)"
+    packages = shown_to_users(rf"ironkv[ -]{number}")
+    assert {version for _, version in packages} == {__version__}, packages
+    images = shown_to_users(rf"(?:ironkv:|image\.tag=){number}")
+    assert {version for _, version in images} == {CHART_VERSION}, images
 
 
 def test_each_module_has_a_design() -> None:

@@ -14,7 +14,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 1.0.0-rc.1
   # Helm keeps the backups when it deletes the release.
 spec:
   accessModes: [ReadWriteOnce]
@@ -28,7 +28,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 1.0.0-rc.1
 spec:
   schedule: "17 3 * * *"
   concurrencyPolicy: Forbid
@@ -54,7 +54,7 @@ spec:
               type: RuntimeDefault
           containers:
             - name: backup
-              image: registry.example/ironkv:0.10.0
+              image: registry.example/ironkv:1.0.0-rc.1
               imagePullPolicy: IfNotPresent
               env:
                 - name: IRONKV_PASSWORD
@@ -93,12 +93,12 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # The pod of a job cannot change, so another pod needs another name.
-  name: ironkv-first-backup-b943e8
+  name: ironkv-first-backup-561dfd
   namespace: ironkv
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 1.0.0-rc.1
     ironkv/job: first-backup
 spec:
   template:
@@ -120,7 +120,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: backup
-          image: registry.example/ironkv:0.10.0
+          image: registry.example/ironkv:1.0.0-rc.1
           imagePullPolicy: IfNotPresent
           env:
             - name: IRONKV_PASSWORD
@@ -163,7 +163,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 1.0.0-rc.1
 data:
   ironkv-0.toml: |
     # The place of pod ironkv-0 in the cluster. The other settings are arguments in the StatefulSet.
@@ -246,7 +246,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 1.0.0-rc.1
 spec:
   podSelector:
     matchLabels:
@@ -271,7 +271,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 1.0.0-rc.1
 spec:
   maxUnavailable: 1
   selector:
@@ -287,7 +287,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 1.0.0-rc.1
 spec:
   replicas: 2
   strategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}
@@ -327,7 +327,7 @@ spec:
                   matchLabels: {"app.kubernetes.io/instance":"ironkv","app.kubernetes.io/name":"ironkv-proxy"}
       containers:
         - name: proxy
-          image: registry.example/ironkv:0.10.0
+          image: registry.example/ironkv:1.0.0-rc.1
           imagePullPolicy: IfNotPresent
           command: [ironkv, proxy]
           args:
@@ -379,7 +379,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 1.0.0-rc.1
 spec:
   selector: {"app.kubernetes.io/instance":"ironkv","app.kubernetes.io/name":"ironkv-proxy"}
   ports:
@@ -394,7 +394,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 1.0.0-rc.1
 spec:
   maxUnavailable: 1
   selector:
@@ -408,7 +408,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 1.0.0-rc.1
 spec:
   type: ClusterIP
   selector:
@@ -426,7 +426,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 1.0.0-rc.1
     ironkv/scrape: "true"
 spec:
   clusterIP: None
@@ -447,10 +447,10 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 0.10.0
+    app.kubernetes.io/version: 1.0.0-rc.1
   annotations:
     ironkv/volume-size: "20Gi"
-    ironkv/pod-checksum: "099a0a18f6b6"
+    ironkv/pod-checksum: "c026e5e60471"
 spec:
   serviceName: ironkv-nodes
   replicas: 3
@@ -494,7 +494,7 @@ spec:
             topologyKey: kubernetes.io/hostname
       containers:
         - name: ironkv
-          image: registry.example/ironkv:0.10.0
+          image: registry.example/ironkv:1.0.0-rc.1
           imagePullPolicy: IfNotPresent
           args:
             - --config=/etc/ironkv/nodes/$(IRONKV_NODE_ID).toml

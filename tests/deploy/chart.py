@@ -13,8 +13,12 @@ from typing import Any, Final
 import pytest
 import yaml
 
+from ironkv import __version__
+
 DEPLOY: Final = Path(__file__).resolve().parents[2] / "deploy"
 CHART: Final = DEPLOY / "helm" / "ironkv"
+CHART_VERSION: Final = __version__.replace("rc", "-rc.")
+"""Version of the chart and tag of the image. Helm needs Semantic Versioning, where 1.0.0rc1 is 1.0.0-rc.1."""
 PLAIN: Final = DEPLOY / "kubernetes" / "ironkv.yaml"
 PLAIN_VALUES: Final = DEPLOY / "kubernetes" / "values.yaml"
 HEAD: Final = """\

@@ -19,7 +19,7 @@ import yaml
 
 from ironkv import __version__
 from tests.cli.ports import port_for_a_cluster
-from tests.deploy.chart import CHART
+from tests.deploy.chart import CHART, CHART_VERSION
 from tests.programs import ANY_REDIS, GIT
 from tools.docs import recording
 
@@ -74,9 +74,7 @@ def test_version_has_one_source() -> None:
     assert "version" not in project["project"]
     assert project["tool"]["setuptools"]["dynamic"]["version"] == {"attr": "ironkv.__version__"}
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
-    assert (chart["version"], chart["appVersion"]) == (__version__, __version__), (
-        "deploy/helm/ironkv/Chart.yaml"
-    )
+    assert chart["version"] == chart["appVersion"] == CHART_VERSION, "deploy/helm/ironkv/Chart.yaml"
 
 
 def test_release_has_all_files(release: Path) -> None:

@@ -15,9 +15,8 @@ from urllib.parse import urlsplit
 import pytest
 import yaml
 
-from ironkv import __version__
 from ironkv.admin.client.connection import Client, ErrorReply
-from tests.deploy.chart import CHART
+from tests.deploy.chart import CHART, CHART_VERSION
 from tests.kubernetes.api import ADDRESS, DOMAIN, apply, run
 from tests.kubernetes.image import REPOSITORY, ROOT
 from tests.kubernetes.machine import NAME
@@ -88,7 +87,7 @@ class NewUser(Operator):
         until(lambda: all(shop.pods()), "the pods")
         with pytest.raises(RuntimeError, match=r"backup.*'enable' not allowed"):
             shop.helm("upgrade", {"backup.enable": "true"})
-        notes = shop.helm("upgrade", {"image.tag": __version__, "antiAffinity": "preferred"})
+        notes = shop.helm("upgrade", {"image.tag": CHART_VERSION, "antiAffinity": "preferred"})
         assert f"Clients: shop-proxy.{self.namespace}.svc:6379" in notes
         (command,) = re.findall(r"kubectl .* delete pods .*", notes)
         for _ in range(2):  # as the notes say, instead of waiting five minutes for the scheduler
@@ -100,7 +99,7 @@ class NewUser(Operator):
         shop = self.shop
         password = shop.password
         run("helm", "uninstall", "shop", "-n", self.namespace, "--cascade=foreground", *WAIT)
-        version = f"{__version__}+3f2a9c1d"
+        version = f"{CHART_VERSION}+3f2a9c1d"
         with tempfile.TemporaryDirectory() as folder:
             run("helm", "package", CHART, f"--version={version}", f"--destination={folder}")
             package = Path(folder, f"ironkv-{version}.tgz")
@@ -216,7 +215,7 @@ class NewUser(Operator):
         (text,) = re.findall(r"^initContainers:.*?(?=^```)", guide, re.MULTILINE | re.DOTALL)
         spec = yaml.safe_load(text.replace("ironkv.ironkv.svc", f"heir.{self.namespace}.svc"))
         application = {
-            "name": "application", "image": f"{REPOSITORY}:{__version__}", "command": ["sleep", "infinity"],
+            "name": "application", "image": f"{REPOSITORY}:{CHART_VERSION}", "command": ["sleep", "infinity"],
             "securityContext": spec["initContainers"][0]["securityContext"],
         }  # fmt: skip
         apply(self._object("Pod", "application", spec={**spec, "containers": [application]}))

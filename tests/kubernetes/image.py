@@ -24,7 +24,7 @@ from typing import Final
 
 from packaging.requirements import Requirement
 
-from ironkv import __version__
+from tests.deploy.chart import CHART_VERSION
 from tests.deploy.test_deploy import image_environment
 
 ROOT: Final = Path(__file__).resolve().parents[2]
@@ -45,7 +45,7 @@ def build(archive: Path) -> None:
         "PATH": "/opt/ironkv/bin:/bin", "PYTHONPATH": f"/{PACKAGES}",
         "LD_LIBRARY_PATH": f"{sys.base_prefix}/lib",
     }  # fmt: skip
-    entrypoints = {f"{REPOSITORY}:{__version__}": ["ironkv-server"], SANDBOX: ["sleep", "infinity"]}
+    entrypoints = {f"{REPOSITORY}:{CHART_VERSION}": ["ironkv-server"], SANDBOX: ["sleep", "infinity"]}
     with tarfile.open(archive, "w") as tar:
         tar.add(layer, "layer.tar")
         manifest = []
