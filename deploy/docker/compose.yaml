@@ -44,7 +44,7 @@ x-environment: &environment
   IRONKV_SERVER_REQUIREPASS: ${IRONKV_SERVER_REQUIREPASS:?choose a password for clients}
   IRONKV_CLUSTER_SECRET: ${IRONKV_CLUSTER_SECRET:?choose a secret for the nodes, 16 characters or more}
   IRONKV_HTTP_TOKEN: ${IRONKV_HTTP_TOKEN:?choose a token for the console}
-  IRONKV_CLUSTER_HOLD_FEATURE_LEVEL: # passed on only if .env has it, because version 0.9.0 does not start with it
+  IRONKV_CLUSTER_HOLD_FEATURE_LEVEL: # passed on if .env has it, to keep an upgrade reversible
   IRONKV_LOG_FORMAT: json
   IRONKV_NODE_START_COMMAND: "docker compose -f deploy/docker/compose.yaml up -d {id}"
 

@@ -26,7 +26,7 @@ def test_job_queues_behind_the_proxy_notice_no_kill(tmp_path: Path) -> None:
 @pytest.mark.smoke
 @pytest.mark.extended
 def test_retries_on_hanging_disks_neither_lose_nor_repeat_more_jobs_than_on_redis(tmp_path: Path) -> None:
-    """One cell of the table. In version 0.9.0, each retry added a copy of its job or took another job."""
+    """One cell of the table. If the leader logged each retry, each would copy its job or take another."""
     COMPILER.require()
     REDIS.require()
     # redis-py retries every 5 s. The fault ends between two retries, so that none meets the recovery.

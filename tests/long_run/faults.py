@@ -35,7 +35,7 @@ FULL_DISK: Final = "full disk"
 OUTAGE: Final = "outage"
 SLOW_DISKS: Final = "slow disks"
 SYNC_MS: Final = (700, 2_000)
-"""Range of the time that a slow disk takes for a sync. From 0.7 s on, version 0.8.0 elects no leader."""
+"""Range of the time that a slow disk takes for a sync. An election must outlast such syncs."""
 WAITING_CLIENTS: Final = 8
 """Clients without a timeout that send a write in each half of the long outage."""
 WRONG_MTU: Final = "wrong MTU"

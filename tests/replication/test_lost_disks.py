@@ -231,7 +231,7 @@ def test_sole_founder_with_an_empty_directory_founds_no_cluster_without_contact(
     cluster = _grown_from_one(make_cluster)
     for name in cluster.names:
         cluster.crash(name)
-    shutil.rmtree(cluster.path / "node1.members")  # older versions wrote no record
+    shutil.rmtree(cluster.path / "node1.members")  # the next start writes the record again
     cluster.boot("node1").crash("node1")
     shutil.rmtree(cluster.path / "node1")
     cluster.boot("node1").advance(7000)

@@ -29,9 +29,9 @@ ENTRY_BYTES: Final = 64
 def check_total(what: str, before: int, after: int, limit: int, remedy: str) -> None:
     """Raise CommandError if a change would grow the total size of `what` beyond `limit` bytes.
 
-    `before` and `after` are the totals without and with the change. Data from an older version may already
-    exceed the limit, so a change that does not increase the total is always allowed. `what` and `remedy` go
-    into the error message.
+    `before` and `after` are the totals without and with the change. A change that does not increase
+    the total is always allowed, so that a total above the limit can be reduced. `what` and `remedy` go into
+    the error message.
     """
     if after > max(before, limit):
         raise CommandError(f"ERR {what} would take {after} bytes, above the limit of {limit}: {remedy}")

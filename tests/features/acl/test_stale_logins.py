@@ -218,11 +218,11 @@ def _change_without_node2(cluster: Cluster, *changes: str) -> None:
 
 
 @pytest.mark.parametrize("request_", ["PING", "GET a", "SET a new", "ACL SETUSER intruder"])
-@pytest.mark.parametrize("is_leader_old", [False, True])
+@pytest.mark.parametrize("is_leader_credulous", [False, True])
 def test_revoked_password_gains_nothing_at_a_node_that_notices_no_gap(
-    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, request_: str, is_leader_old: bool
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, request_: str, is_leader_credulous: bool
 ) -> None:
-    if is_leader_old:  # a leader of version 0.4.0 believes every node
+    if is_leader_credulous:  # the follower must refuse the login even without the leader's check
         monkeypatch.setattr(StaleLogins, "believes", lambda self, peer, name: True)
     cluster = _with_ada(make_cluster)
     follower = cluster.nodes["node2"]

@@ -200,10 +200,10 @@ def test_only_one_of_two_simultaneous_nodes_gets_an_id(cluster: Cluster) -> None
 def test_join_is_refused_if_the_leader_does_not_know_it(cluster: Cluster) -> None:
     leader = cluster.leader()
 
-    def as_version_0_7_0(peer: str, request: wire.MembershipRequest) -> None:
+    def reply_unknown(peer: str, request: wire.MembershipRequest) -> None:
         leader.send_frame(peer, wire.membership_reply(request.number, UNKNOWN_REQUEST))
 
-    leader.group.membership.on_request = as_version_0_7_0  # type: ignore[method-assign]
+    leader.group.membership.on_request = reply_unknown  # type: ignore[method-assign]
     assert join(cluster.nodes["node2"].client(), NODE4) == f"-{UNKNOWN_REQUEST}"
     assert "node4" not in members(cluster)
 

@@ -233,7 +233,7 @@ def test_entries_of_a_copy_behind_a_snapshot_are_not_restored(shop: Shop) -> Non
     end = archive.catalog().end
     assert end is not None
     own, *later = LeaderSource(shop.cluster).read(end.entry).entries
-    archive.put_entries(end, stamp_of(own), later)  # as version 0.4.0 did
+    archive.put_entries(end, stamp_of(own), later)  # the uploader itself would refuse them
     verified = ironkv("archive", "verify", shop.url, "-q")
     assert (verified.status, "diverged copy" in verified.out) == (70, True)
     assert "diverged copy" in restore(shop.url, shop.path / "new").err
@@ -374,7 +374,7 @@ def test_original_without_evidence_resumes(shop: Shop, has_mark: bool) -> None:
 
 
 def mix(shop: Shop, kind: str, running: Uploader | None = None) -> None:
-    """Add the copy's objects to the archive, as version 0.4.0 did. The original runs in the end."""
+    """Add the copy's objects to the archive, past the uploader's checks. The original runs in the end."""
     staging = shop.path / "staging"
     shop.copy_disks()
     shop.swap()

@@ -729,7 +729,7 @@ def test_only_one_of_two_new_clusters_takes_an_empty_archive(
             describe(*arguments)
 
         def create_second(name: str, data: bytes) -> None:
-            monkeypatch.setattr(rival.bucket, "sizes", dict)  # version 0.4.0 does not look for claims
+            monkeypatch.setattr(rival.bucket, "sizes", dict)  # the rival sees no claim
             rival.describe(0)
             create(name, data)
 

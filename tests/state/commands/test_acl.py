@@ -41,7 +41,7 @@ def test_snapshots_keep_users() -> None:
     users = Local(now_ms=1)
     users.keyspace = Keyspace()
     empty = encode_globals(Keyspace())
-    assert encode_globals(users.keyspace) == empty, "what older versions wrote stays the same"
+    assert encode_globals(users.keyspace) == empty, "without users, the snapshot has no field for them"
     users.do("ACL SETUSER b on >x ~a* %R~b* &c +@all -get (~z +set %W~q)")
     users.do("ACL SETUSER a nopass")
     image = encode_globals(users.keyspace)

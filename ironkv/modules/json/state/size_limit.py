@@ -5,8 +5,8 @@ text in a request is checked before it is decoded. The resulting document is che
 form can be longer: `1e15` becomes `1000000000000000.0`.
 
 Only the leader checks the limit, before it logs a write (`state.types.write_limits`). So a key can hold a
-larger document that was written by an older version, or under a higher limit. Clients may still change such a
-document, but may not make it larger.
+larger document that was written under a higher limit. Clients may still change such a document, but may not
+make it larger.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Apply refuses a write for a slot that the shard does not serve.
 
-The gates of this version keep such a write out of the log, so no simulation reaches the fence. A leader of
-version 0.4.0 can still log one.
+The gates keep such a write out of the log, so no simulation reaches the fence. The fence protects the data
+if a gate has a bug.
 """
 
 from __future__ import annotations
