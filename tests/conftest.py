@@ -21,7 +21,7 @@ PHASES = (Phase.explicit, Phase.generate) if os.environ.get("IRONKV_NO_SHRINKING
 # No deadlines: slowness of a busy machine is not a failure.
 settings.register_profile("full", deadline=None, suppress_health_check=[HealthCheck.too_slow], phases=PHASES)
 # `tools/test` runs the same examples each time, so a failure comes from the change. New examples are
-# found each night, and with HYPOTHESIS_PROFILE=full.
+# found by `tools/test --nightly`, and with HYPOTHESIS_PROFILE=full.
 settings.register_profile(
     "ci", settings.get_profile("full"), derandomize=True, print_blob=True, max_examples=100
 )

@@ -14,7 +14,7 @@ marks say when a test runs:
     extended   in CI, but not in the short run of `tools/test`. Most tests of the modules count as extended
     slow       only with `tools/test --all`
     sweep      many costly cases of the same code. A quarter of them runs, and the others count as slow
-    nightly    only at night
+    nightly    only with `tools/test --nightly`
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 IronKV must hold each key as the source does, or as a real replica does. The two may differ, because Redis
 does not replicate everything, such as the delivery counts of entries that a consumer reads again.
-`IRONKV_EXAMPLES=3000` runs more random commands than usual, as each night.
+`IRONKV_EXAMPLES=3000` runs more random commands than usual, as `tools/test --nightly` does.
 """
 
 from __future__ import annotations
