@@ -4075,7 +4075,7 @@ PLANTS: Final = (
     Plant(
         "the values that the reply to a write repeats need no memory",
         "state/commands/costs/write_meter.py",
-        "if type(reply) is list and (size := size_of(reply)) > HELD_FREE:",
+        "if type(reply) is list and (size := size_of(reply)) > RETAINED_FREE:",
         "if size := 0:",
         ("tests/server/test_admission.py",),
     ),
@@ -4558,7 +4558,7 @@ PLANTS: Final = (
     Plant(
         "V2: the shared state is sent and taken without the memory for it",
         "modules/shards/node/distribution.py",
-        "        if not self._admission.machine_holds(cost_of_size(size)):\n",
+        "        if not self._admission.machine_has_room(cost_of_size(size)):\n",
         "        if False:\n",
         DISTRIBUTION,
     ),

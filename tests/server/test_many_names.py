@@ -116,7 +116,7 @@ def test_entry_is_not_encoded_without_memory_for_it(
 def test_deletes_of_a_script_need_memory_for_their_effects(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ironkv.state.commands.scripting.redis_call.HELD_FREE", 100_000, raising=False)
+    monkeypatch.setattr("ironkv.state.commands.scripting.redis_call.RETAINED_FREE", 100_000, raising=False)
     leader.client().ask(f"SET {'k' * 1_000_000} 1")
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: MB)
     script = "redis.call('set', 'a', 1) return redis.call('del', 'a', ('k'):rep(1e6))"

@@ -66,7 +66,7 @@ def test_transactions_fill_an_entry_with_no_more_writes_than_a_pipeline(
 
 def test_effects_need_room_for_their_decoded_form(node: VirtualNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """1,000 INCRs take 10 kB in the log, and 200 kB on each node that applies them."""
-    monkeypatch.setattr(redis_call, "HELD_FREE", 50_000)
+    monkeypatch.setattr(redis_call, "RETAINED_FREE", 50_000)
     node.client().ask("CONFIG SET limits.max_write_work_ms 0")
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 150_000)
     node.server.admission.forget()
@@ -130,7 +130,7 @@ def test_strings_that_lose_their_compression_need_room(
     node: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A hash whose fields have TTLs is never compressed, so each of these grows from some bytes to 160 kB."""
-    monkeypatch.setattr(write_meter, "HELD_FREE", 0)
+    monkeypatch.setattr(write_meter, "RETAINED_FREE", 0)
     client = node.client()
     client.ask("CONFIG SET limits.max_write_work_ms 0")
     client.ask(*(f"HSET {number} page {'x' * 160_000}" for number in range(4)))

@@ -94,7 +94,7 @@ def _limits(node: NodeStatus) -> Iterator[Finding]:
 
 
 def _memory(node: NodeStatus) -> Iterator[Finding]:
-    used = node.held_memory
+    used = node.anonymous_memory
     whole = node.number("total_system_memory")
     limit = node.number("host_memory_limit")
     maximum = min(each for each in (limit, whole) if each > 0) if max(limit, whole) > 0 else 0

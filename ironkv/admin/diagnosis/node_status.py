@@ -68,7 +68,7 @@ class NodeStatus:
         return self.journal_waits or self.info.get("ironkv_writes_refused", "").startswith("the disk")
 
     @property
-    def held_memory(self) -> int:
+    def anonymous_memory(self) -> int:
         """Resident memory in bytes, without file-backed pages, which the kernel can reclaim.
 
         On systems other than Linux, this is the whole resident size.

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 UNMEASURED_BYTES: Final = 1 << 20
 """Change of the process size in bytes after which free memory is checked before the next entry (0.1 ms)."""
-HELD_MIN: Final = machine_memory.RESERVE
+RETAINED_MIN: Final = machine_memory.RESERVE
 """Bytes that a snapshot may use before it is aborted just to keep headroom. A third is for its buffers."""
 
 
@@ -48,7 +48,7 @@ class MemoryPressure:
         self._persistence = group.persistence
         self._measured_size = 0
         """Size of the process at the last measurement."""
-        group.machine.report_holding(self._before_entry)
+        group.machine.set_memory_check(self._before_entry)
         group.persistence.limit_snapshots(_has_room_for_snapshot)
         group.keyspace.observers.report_string_copies(self._before_string_copy)
 
@@ -73,7 +73,7 @@ class MemoryPressure:
         if not keyspace.captures:
             self._first_size = 0
         self._measured_size = process_memory.own_bytes()
-        if not holds_extra(keyspace):
+        if not retains_extra_memory(keyspace):
             return
         # Freeing garbage costs nothing but a pause, so do it well before writes would be refused.
         free = machine_memory.available_bytes(process_memory.unused)
@@ -96,7 +96,7 @@ class MemoryPressure:
         # pages that the process already has. Otherwise a fragmented node could never finish a snapshot and
         # trim its log.
         has_grown = self._measured_size - self._first_size > HEADROOM // 4
-        is_in_the_way = (spare < 0 and taken > HELD_MIN) or (free < HEADROOM and self._is_cache())
+        is_in_the_way = (spare < 0 and taken > RETAINED_MIN) or (free < HEADROOM and self._is_cache())
         if (has_grown and is_in_the_way) or (free < machine_memory.RESERVE and not _has_room_for_snapshot(0)):
             self._persistence.give_up_snapshot()
             self._keyspace.free_garbage_now()  # the snapshot was keeping flushed databases alive
@@ -109,7 +109,7 @@ class MemoryPressure:
         return needed + HEADROOM
 
 
-def holds_extra(keyspace: Keyspace) -> bool:
+def retains_extra_memory(keyspace: Keyspace) -> bool:
     """Return whether garbage or a running snapshot or comparison uses memory in addition to the data."""
     return bool(keyspace.captures) or keyspace.garbage.is_pending
 

@@ -39,7 +39,7 @@ from ironkv.server.client import Client
 from ironkv.server.dry_runs import MeteredRequest
 from ironkv.server.read_timer import ReadEnded, ReadTimer
 from ironkv.server.server import Server
-from ironkv.state.commands.costs.meter import HELD_FREE
+from ironkv.state.commands.costs.meter import RETAINED_FREE
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.costs.write_meter import InsufficientMemory, Interrupted, Refused
 from ironkv.state.commands.scripting import redis_call
@@ -311,7 +311,8 @@ class Runner:
         together exceed the free memory.
         """
         size = self._admission.process_bytes()
-        if size > busy.process_bytes + HELD_FREE:  # a full machine must still run scripts that need little
+        # A full machine must still run scripts that need little.
+        if size > busy.process_bytes + RETAINED_FREE:
             busy.process_bytes = size
             if machine_memory.free_for_query() < 0:
                 self.cancel(MACHINE_IS_FULL)
@@ -328,7 +329,7 @@ class Runner:
         calls = len(self._command_stats.commands)
         failures = len(self._command_stats.failed)
         context = self._context(call, self._poll_slice, self._command_stats)
-        if not self._holds_arguments(call):
+        if not self._has_room_for_arguments(call):
             return ScriptResult(self, call, _refusal(call, MACHINE_IS_FULL.as_reply()), context, None)
         began_ns = clock.stopwatch_ns()
         self._slice_ends_ns = began_ns + charged.slice_ns
@@ -340,7 +341,7 @@ class Runner:
         finally:
             charged.spend(clock.stopwatch_ns() - began_ns)
 
-    def _holds_arguments(self, call: ScriptCall) -> bool:
+    def _has_room_for_arguments(self, call: ScriptCall) -> bool:
         """Return whether the machine has enough free memory for all copies of a script's arguments.
 
         A large argument is copied several times on its way through Lua to a write. Lua's memory limit does
@@ -351,7 +352,7 @@ class Runner:
             size = max((sum(map(len, script)) for script in scripts), default=0)
         else:
             size = sum(map(len, call.original)) if call.command.runs_lua else 0
-        return size < LONG_ARGUMENTS or self._admission.machine_holds(Cost(0, 0, ARGUMENT_COPIES * size))
+        return size < LONG_ARGUMENTS or self._admission.machine_has_room(Cost(0, 0, ARGUMENT_COPIES * size))
 
     def _poll_slice(self) -> None:
         """Raise TakesLong if the call has used up its time on the event loop."""
@@ -620,5 +621,5 @@ def _run_part(context: Context, db: Database, part: Args | Unlogged, now_ms: int
     else:
         return part
     assert context.meter is not None
-    context.meter.hold(reply)
+    context.meter.retain(reply)
     return reply

@@ -102,12 +102,12 @@ class ProxyClient(ClientPart):
 
     @property
     def memory(self) -> int:
-        held = self._socket.memory + self._queue.memory + self._subscriptions.memory
+        total = self._socket.memory + self._queue.memory + self._subscriptions.memory
         if self._state.transaction is not None:
-            held += self._state.transaction.memory
+            total += self._state.transaction.memory
         if self._client.wave is not None:
-            held += self._client.wave.memory
-        return held + self._backends.memory
+            total += self._client.wave.memory
+        return total + self._backends.memory
 
     @property
     def is_trusted(self) -> bool:

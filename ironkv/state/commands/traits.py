@@ -39,7 +39,7 @@ class Traits:
 
     Other writes are timed only as a whole batch. No limit depends on this trait.
     """
-    holds_strings: bool = False
+    retains_strings: bool = False
     """The reply refers to the stored strings, so a later write of its entry must copy them. Example: GET."""
     adds_data: bool = False
     """The command is refused above `maxmemory` and on a full disk. Examples: SET, EVAL.

@@ -53,8 +53,8 @@ class Unlogged:
         return None
 
     @property
-    def held_keys(self) -> Sequence[bytes]:
-        """Keys whose stored strings its reply would keep in memory. A dry run holds these strings instead."""
+    def retained_keys(self) -> Sequence[bytes]:
+        """Keys whose stored strings its reply would keep in memory. A dry run retains these instead."""
         return ()
 
     def early_answer(self, db: Database) -> Reply:

@@ -158,7 +158,7 @@ def test_snapshot_of_a_follower_stops_no_small_write(
 ) -> None:
     process.free = 100 * MB
     cluster.advance(1_500)
-    monkeypatch.setattr(free_memory, "holds_extra", lambda keyspace: True)
+    monkeypatch.setattr(free_memory, "retains_extra_memory", lambda keyspace: True)
     process.free = -MB
     cluster.advance(2_500)
     assert ask(leader.client(), "SET k v") == b"OK"

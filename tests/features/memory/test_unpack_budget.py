@@ -304,7 +304,7 @@ def test_a_draft_may_unpack_more_than_writes_may_add(
 
     monkeypatch.setattr(Keyspace, "structure_of", growing)
     monkeypatch.setattr(slow_node.features.memory, "process_bytes", lambda: sum(sizes))
-    monkeypatch.setattr(write_meter, "HELD_FREE", 0)
+    monkeypatch.setattr(write_meter, "RETAINED_FREE", 0)
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: FEEDS * FEED_BYTES // 2)
     slow_node.cluster.advance(1_100)
     if is_full:

@@ -269,7 +269,7 @@ def test_indexes_of_a_transfer_must_fit_into_the_memory(
     post(cluster, EffectKind.BEGIN, TOKEN)
     link_of(cluster).token = TOKEN
     admission = type(cluster.leader().server.admission)
-    monkeypatch.setattr(admission, "machine_holds", lambda _, cost: not cost.memory)
+    monkeypatch.setattr(admission, "machine_has_room", lambda _, cost: not cost.memory)
     post(cluster, EffectKind.FOLLOW, 0, REPLID, 0, [b"FT.CREATE a SCHEMA x TAG".split()], 0)
     assert status(cluster.leader())["migration_error"] == importer.NO_MEMORY
 

@@ -235,7 +235,7 @@ def json_arrindex(db: Database, args: Args, now_ms: int) -> Reply:
     stop = integer(args[5]) if len(args) > 5 else 0
     document = find_document(db, args[1])
     effort = Effort.limited(0 if document is None else document.size)
-    effort.hold(DECODING_FACTOR * len(args[3]))
+    effort.retain(DECODING_FACTOR * len(args[3]))
     wanted = canonical(args[3])
     if document is None:
         raise CommandError(NO_PATH)

@@ -143,11 +143,11 @@ def _laid_out(text: bytes, layout: TextLayout, effort: Effort) -> bytes:
         if mark is None:
             result += text[token.start() : token.end()]
         elif mark == b":":
-            effort.hold(len(layout.space))
+            effort.retain(len(layout.space))
             result += mark + layout.space
         else:
             depth += (mark in b"[{") - (mark in b"]}")
-            effort.hold(len(layout.newline) + depth * len(layout.indent))
+            effort.retain(len(layout.newline) + depth * len(layout.indent))
             line_start = layout.newline + layout.indent * depth
             result += line_start + mark if mark in b"]}" else mark + line_start
     return bytes(result)
@@ -205,7 +205,7 @@ def json_resp(db: Database, args: Args, now_ms: int) -> Reply:
         raise CommandError(NO_PATH)
     replies = []
     for node in nodes[:1] if path.is_legacy else nodes:
-        effort.hold(RESP_VALUE_BYTES * count_values(node))
+        effort.retain(RESP_VALUE_BYTES * count_values(node))
         replies.append(_as_reply(decode(node)))
     return replies[0] if path.is_legacy else replies
 

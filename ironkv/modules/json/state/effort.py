@@ -25,9 +25,9 @@ WORK_PER_BYTE_NS: Final = 2_000
 """Work that paths may always take, and what each byte of their documents adds to that."""
 CALL_NS_MAX: Final = 250_000_000
 """Maximum estimated time of one call into C, during which no read can be aborted and no heartbeat is sent."""
-HELD_FLOOR: Final = 32 << 20
-HELD_PER_BYTE: Final = 4
-"""The matches and the reply may use `HELD_FLOOR` bytes, plus `HELD_PER_BYTE` per byte of the documents."""
+RETAINED_FLOOR: Final = 32 << 20
+RETAINED_PER_BYTE: Final = 4
+"""Matches and reply may retain `RETAINED_FLOOR` bytes, plus `RETAINED_PER_BYTE` per byte of the documents."""
 OPENED_FLOOR: Final = 32 << 20
 OPENED_PER_BYTE: Final = 8
 """One path may open `OPENED_FLOOR` bytes, or `OPENED_PER_BYTE` times the document's size if that is more."""
@@ -54,16 +54,16 @@ def opened_max_for(document_bytes: int) -> int:
 class Effort:
     """What the paths of one request have needed so far. Without arguments, there is no limit."""
 
-    __slots__ = ("held_bytes", "held_max", "opened_bytes", "opened_max", "work_max_ns", "work_ns")
+    __slots__ = ("opened_bytes", "opened_max", "retained_bytes", "retained_max", "work_max_ns", "work_ns")
 
     def __init__(
-        self, work_max_ns: int = NO_LIMIT, held_max: int = NO_LIMIT, opened_max: int = NO_LIMIT
+        self, work_max_ns: int = NO_LIMIT, retained_max: int = NO_LIMIT, opened_max: int = NO_LIMIT
     ) -> None:
         self.work_max_ns = work_max_ns
-        self.held_max = held_max
+        self.retained_max = retained_max
         self.opened_max = opened_max
         self.work_ns = 0
-        self.held_bytes = 0
+        self.retained_bytes = 0
         """Memory of the matches and of the reply, which stays in use until the request is done."""
         self.opened_bytes = 0
         """Bytes of the containers that the present path has opened, each with all its contents."""
@@ -73,7 +73,7 @@ class Effort:
         """Return the meter for a request whose documents have so many bytes."""
         return cls(
             WORK_FLOOR_NS + WORK_PER_BYTE_NS * document_bytes,
-            HELD_FLOOR + HELD_PER_BYTE * document_bytes,
+            RETAINED_FLOOR + RETAINED_PER_BYTE * document_bytes,
             opened_max_for(document_bytes),
         )
 
@@ -94,11 +94,11 @@ class Effort:
             raise TooMuchEffort("work", f"one search of a string may take {CALL_NS_MAX // 1_000_000} ms")
         self.spend(work_ns)
 
-    def hold(self, size: int) -> None:
+    def retain(self, size: int) -> None:
         """Count bytes that stay in use. Raises TooMuchEffort."""
-        self.held_bytes += size
-        if self.held_bytes > self.held_max:
-            raise TooMuchEffort("memory", f"its matches and its reply may take {self.held_max >> 20} MB")
+        self.retained_bytes += size
+        if self.retained_bytes > self.retained_max:
+            raise TooMuchEffort("memory", f"its matches and its reply may take {self.retained_max >> 20} MB")
 
     def begin_path(self) -> None:
         """Reset the count of opened bytes, before a path is evaluated or before its matches are changed."""

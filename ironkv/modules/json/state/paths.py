@@ -114,7 +114,7 @@ class JsonPath(Struct, frozen=True):
             return []
         prefix, node = start
         if not self.selectors:
-            effort.hold(len(node))
+            effort.retain(len(node))
             return [start]
         effort.open(len(node))
         matches: list[PathMatch] = []
@@ -127,7 +127,7 @@ class JsonPath(Struct, frozen=True):
                 place = place[1]
             location = (*prefix, *reversed(members))
             effort.spend(STEP_NS * (2 + len(location) // 4) + ENCODE_BYTE_NS * len(node))
-            effort.hold(MATCH_BYTES + 8 * len(location) + len(node))
+            effort.retain(MATCH_BYTES + 8 * len(location) + len(node))
             matches.append((location, node))
         return matches
 

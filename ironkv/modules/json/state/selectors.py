@@ -94,7 +94,7 @@ class PathRun:
         if id(selectors) not in self._from_root:
             values = []
             for value, _, _ in self.select(selectors, self._load_root()):
-                self.effort.hold(OPERAND_BYTES)
+                self.effort.retain(OPERAND_BYTES)
                 values.append(value)
             self._from_root[id(selectors)] = values
         return self._from_root[id(selectors)]

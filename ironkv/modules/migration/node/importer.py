@@ -520,7 +520,7 @@ class RedisImporter(Feature, ReplyReceiver):
                 received.values[3], state.database, self.settings.limits.max_json_document_bytes
             )
             cost = writes.of_requests
-        if not (writes and writes.depend_on_state) and admission.machine_holds(cost):
+        if not (writes and writes.depend_on_state) and admission.machine_has_room(cost):
             return cost.memory
         if self.pending or self._waits_for_script():
             return None
@@ -528,10 +528,10 @@ class RedisImporter(Feature, ReplyReceiver):
 
         def take(cost: Cost) -> bool:
             nonlocal taken
-            holds = admission.machine_holds(cost)
+            has_room = admission.machine_has_room(cost)
             admission.count_as_used(cost.memory)
             taken += cost.memory
-            return holds
+            return has_room
 
         admission.before_run()
         if writes is not None and writes.dry_run(self.keyspace, admission, take):

@@ -208,12 +208,12 @@ class RelayedClient:
 
     @property
     def memory(self) -> int:
-        held = self.socket.memory + self._queue.memory
+        total = self.socket.memory + self._queue.memory
         if self._state.transaction is not None:
-            held += self._state.transaction.memory
+            total += self._state.transaction.memory
         if self._link is not None:
-            held += self._link.connection.memory
-        return held
+            total += self._link.connection.memory
+        return total
 
     def on_open(self) -> None:
         if self._proxy.admit(self):

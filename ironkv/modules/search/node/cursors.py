@@ -123,7 +123,7 @@ class Cursors(Feature):
                 "ERR too many open cursors: read each cursor to its end, or delete it with FT.CURSOR DEL"
             )
         is_too_large = _size_of(every) > bytes_max or _size_of(of_user) > bytes_max // 2
-        if is_too_large or not self.server.admission.machine_holds(Cost(0, 0, new.result.size_bytes)):
+        if is_too_large or not self.server.admission.machine_has_room(Cost(0, 0, new.result.size_bytes)):
             raise CommandError(
                 "OOM not enough memory for the rows of this cursor: "
                 "ask for fewer or smaller rows, or delete other cursors with FT.CURSOR DEL"

@@ -228,5 +228,5 @@ def _rooms(node: NodeStatus) -> Iterator[FreeMemory]:
         yield FreeMemory(max(highest - node.number("used_memory"), 0), node.id, what)
     for field, what in (("host_memory_limit", "container"), ("total_system_memory", "machine")):
         if (limit := node.number(field)) > 0:
-            free = max(int(FULL * limit) - node.held_memory, 0)
+            free = max(int(FULL * limit) - node.anonymous_memory, 0)
             yield FreeMemory(free, node.id, f"{FULL:.0%} of the {output.size(limit)} of its {what}")

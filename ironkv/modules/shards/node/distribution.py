@@ -213,7 +213,7 @@ class Distribution:
             raise _Obstacle(
                 f"the users and functions take {size} bytes, above the limit of {SHARE_MAX}: delete some"
             )
-        if not self._admission.machine_holds(cost_of_size(size)):
+        if not self._admission.machine_has_room(cost_of_size(size)):
             raise _Obstacle(NO_MEMORY)
 
     # -- at the other shards

@@ -11,8 +11,8 @@ from ironkv.resp.replies import SHORT, Reply, size_of
 from ironkv.state.commands.costs.model import UNKNOWN
 from ironkv.state.types.write_limits import WriteLimits
 
-HELD_FREE: Final = 8 << 20
-"""Bytes that the replies of a transaction may always hold."""
+RETAINED_FREE: Final = 8 << 20
+"""Bytes that the replies of a transaction may always retain."""
 
 
 class Limits(Struct):
@@ -37,12 +37,12 @@ class TooCostly(CommandError):
 class ReadMeter:
     """Sum of the replies to the reads of one transaction, which all stay in memory until it finishes."""
 
-    __slots__ = ("_held", "_held_bytes", "_limits")
+    __slots__ = ("_limits", "_retained", "_retained_bytes")
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self._held_bytes = 0
-        self._held: dict[int, int] = {}
+        self._retained_bytes = 0
+        self._retained: dict[int, int] = {}
         """Bytes by the `id` of a read. A transaction begins again if it meets an expired key.
 
         A read refers to this meter, so the read itself as the key would form a cycle.
@@ -50,12 +50,12 @@ class ReadMeter:
 
     def add(self, read: object) -> None:
         """Add a read before it runs. Raises CommandError if the replies are too large already."""
-        self._held_bytes -= self._held.pop(id(read), 0)
-        if self._held_bytes > max(self._limits.reply_bytes, HELD_FREE):
+        self._retained_bytes -= self._retained.pop(id(read), 0)
+        if self._retained_bytes > max(self._limits.reply_bytes, RETAINED_FREE):
             raise CommandError("OOM the replies of this transaction exceed maxmemory-clients: split it")
 
-    def hold(self, read: object, reply: Reply) -> None:
+    def retain(self, read: object, reply: Reply) -> None:
         """Add the reply to a read of `add`."""
         if (size := size_of(reply)) >= SHORT:
-            self._held[id(read)] = size
-            self._held_bytes += size
+            self._retained[id(read)] = size
+            self._retained_bytes += size

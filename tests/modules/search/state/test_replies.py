@@ -95,7 +95,7 @@ def test_json(decoded_bytes_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_all_matches_of_a_path_have_a_limit_in_a_small_document(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ironkv.modules.json.state.effort.HELD_FLOOR", 100_000)
+    monkeypatch.setattr("ironkv.modules.json.state.effort.RETAINED_FLOOR", 100_000)
     index = SmallIndex("ON JSON SCHEMA $.s AS s TAG", a={"a": [["x" * 10_000]]})
     with pytest.raises(CommandError, match="too much memory"):
         index.search("*", "RETURN 1 $.a[0,0,0,0,0][0,0,0,0,0] DIALECT 3")

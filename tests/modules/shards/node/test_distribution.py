@@ -113,14 +113,14 @@ def test_lack_of_memory_is_an_obstacle_that_does_not_delay_users(
         return bool(cost.scratch <= SIZE)
 
     short = first if is_sender else second
-    monkeypatch.setattr(short.leader().server.admission, "machine_holds", holds)
+    monkeypatch.setattr(short.leader().server.admission, "machine_has_room", holds)
     first.client().raw(encode([b"FUNCTION", b"LOAD", library("a", SIZE)]))
     shards.advance(100)
     assert "too little free memory" in obstacle_of(short)
     first.client().send("ACL SETUSER ada")
     shards.advance(100)
     assert second.ask("ACL USERS", "FUNCTION LIST") == [[b"ada", b"default"], []]
-    monkeypatch.delattr(short.leader().server.admission, "machine_holds")
+    monkeypatch.delattr(short.leader().server.admission, "machine_has_room")
     shards.advance(1_000)
     assert (state_of(second), obstacle_of(short)) == (state_of(first), "")
 

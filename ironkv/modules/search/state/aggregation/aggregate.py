@@ -47,7 +47,7 @@ def aggregate(view: IndexView, request: AggregateRequest) -> Reply:
         finished.append(tuple(words))
         size = finished_size(finished[-1])
         size_bytes += size
-        run.allowance.hold(size if options.cursor else size + REPLY_ROW_BYTES)
+        run.allowance.retain(size if options.cursor else size + REPLY_ROW_BYTES)
         run.allowance.spend(ROW_NS + size)
     if options.cursor is None:
         return rows_reply(run.total(len(finished)), finished)

@@ -21,12 +21,12 @@ WORK_MAX_NS: Final = 30_000_000_000
 class Allowance:
     """Memory and work that one aggregation has used. Adding to either raises CommandError at the limit."""
 
-    __slots__ = ("_check_room", "_held_bytes", "_row_bytes", "_work_ns")
+    __slots__ = ("_check_room", "_retained_bytes", "_row_bytes", "_work_ns")
 
     def __init__(self, check_room: Callable[[int], None]) -> None:
         """Begin with nothing. `check_room` is `IndexView.check_room`."""
         self._check_room = check_room
-        self._held_bytes = 0
+        self._retained_bytes = 0
         self._row_bytes = 0
         self._work_ns = 0
 
@@ -39,7 +39,7 @@ class Allowance:
             )
 
     def begin_row(self) -> None:
-        """Stop counting the temporary values of the previous row. Values that a step keeps use `hold`."""
+        """Stop counting the temporary values of the previous row. Values that a step keeps use `retain`."""
         self._row_bytes = 0
 
     def make(self, size: int) -> None:
@@ -48,19 +48,19 @@ class Allowance:
         self._check_memory()
         self.spend(size)
 
-    def hold(self, size: int) -> None:
+    def retain(self, size: int) -> None:
         """Count bytes that stay in use beyond the current row."""
-        self._held_bytes += size
+        self._retained_bytes += size
         self._check_memory()
 
     def release(self, size: int) -> None:
-        """Give back bytes of `hold`."""
-        self._held_bytes -= size
+        """Give back bytes of `retain`."""
+        self._retained_bytes -= size
 
     def _check_memory(self) -> None:
-        if self._held_bytes + self._row_bytes > MEMORY_MAX:
+        if self._retained_bytes + self._row_bytes > MEMORY_MAX:
             raise CommandError(
                 f"ERR this aggregation would take more than {MEMORY_MAX >> 20} MB: "
                 "use a narrower query, or ask for fewer or smaller values"
             )
-        self._check_room(self._held_bytes + self._row_bytes)
+        self._check_room(self._retained_bytes + self._row_bytes)

@@ -108,7 +108,7 @@ class PipelineRun:
                     for field in clause.fields:
                         for term in evaluator.terms(selector, field):
                             self.allowance.spend(TERM_NS)
-                            self.allowance.hold(3 * VALUE_BYTES)
+                            self.allowance.retain(3 * VALUE_BYTES)
                             terms[field, term] = None
             self._terms[layer] = terms
         return self._terms[layer]

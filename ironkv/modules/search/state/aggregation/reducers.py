@@ -158,7 +158,7 @@ class _Quantile(Reducer):
     def add(self, row: Properties, allowance: Allowance) -> None:
         for number in map(as_number, self._elements(row, allowance)):
             if number is not None and not math.isnan(number):
-                allowance.hold(VALUE_BYTES)
+                allowance.retain(VALUE_BYTES)
                 self._numbers.append(float(number))
 
     def result(self) -> PropertyValue:
@@ -180,7 +180,7 @@ class _DistinctValues(Reducer):
     def add(self, row: Properties, allowance: Allowance) -> None:
         for value in map(as_key, self._elements(row, allowance)):
             if value not in self._values:
-                allowance.hold(_ENTRY_BYTES + size_of(value))
+                allowance.retain(_ENTRY_BYTES + size_of(value))
                 self._values[value] = None
 
     def result(self) -> PropertyValue:
@@ -203,7 +203,7 @@ class _DistinctCount(Reducer):
         if not isinstance(value, tuple):
             value = as_key(value)
         if value is not None and value not in self._values:
-            allowance.hold(_ENTRY_BYTES + size)
+            allowance.retain(_ENTRY_BYTES + size)
             self._values[value] = None
 
     def result(self) -> PropertyValue:
@@ -213,7 +213,7 @@ class _DistinctCount(Reducer):
 class _FirstValue(Reducer):
     """FIRST_VALUE: the value of the first row, or of the first one in the order of another property."""
 
-    __slots__ = ("_by", "_descending", "_held_bytes", "_key", "_value")
+    __slots__ = ("_by", "_descending", "_key", "_retained_bytes", "_value")
 
     def __init__(self, source: bytes, by: bytes | None, descending: bool) -> None:
         super().__init__(source)
@@ -221,7 +221,7 @@ class _FirstValue(Reducer):
         self._descending = descending
         self._key: tuple[int, float | bytes] | None = None
         self._value: PropertyValue = None
-        self._held_bytes = 0
+        self._retained_bytes = 0
 
     def add(self, row: Properties, allowance: Allowance) -> None:
         ordered_by = None if self._by is None else row.get(self._by)
@@ -230,10 +230,10 @@ class _FirstValue(Reducer):
         if self._key is None or (key > self._key if self._descending else key < self._key):
             self._key = key
             self._value = row.get(self._source)
-            allowance.release(self._held_bytes)
-            self._held_bytes = size_of(self._value) + size_of(ordered_by)
-            allowance.hold(self._held_bytes)
-            allowance.spend(self._held_bytes)
+            allowance.release(self._retained_bytes)
+            self._retained_bytes = size_of(self._value) + size_of(ordered_by)
+            allowance.retain(self._retained_bytes)
+            allowance.spend(self._retained_bytes)
 
     def result(self) -> PropertyValue:
         return self._value
@@ -254,12 +254,12 @@ class _RandomSample(Reducer):
         for value in self._elements(row, allowance):
             self._seen += 1
             if len(self._sample) < self._size:
-                allowance.hold(size_of(value))
+                allowance.retain(size_of(value))
                 self._sample.append(value)
             # The keyspace's generator would not do. Within an entry, writes draw from that one, too.
             elif (position := int(random.random() * self._seen)) < self._size:
                 allowance.release(size_of(self._sample[position]))
-                allowance.hold(size_of(value))
+                allowance.retain(size_of(value))
                 self._sample[position] = value
 
     def result(self) -> PropertyValue:

@@ -160,7 +160,7 @@ class GroupStep(PipelineStep, frozen=True):
                 allowance.spend(visit_ns + size)
                 reducers = groups.get(values)
                 if reducers is None:
-                    allowance.hold(ROW_BYTES + size + REDUCER_BYTES * len(self.reductions))
+                    allowance.retain(ROW_BYTES + size + REDUCER_BYTES * len(self.reductions))
                     reducers = groups[values] = [each.begin() for each in self.reductions]
                 for reducer in reducers:
                     reducer.add(row.properties, allowance)
@@ -245,7 +245,7 @@ class ArrangeStep(PipelineStep, frozen=True):
             total += 1
             size = row.size()
             allowance.spend(size + 2 * PROPERTY_NS * len(sort_by))
-            allowance.hold(size)
+            allowance.retain(size)
             kept.append((row, size))
             if len(kept) >= 2 * count + SORT_SLACK:
                 drop_others()
