@@ -79,7 +79,9 @@ def contents(machine: StateMachine) -> dict[bytes, tuple[object, int | None]]:
         if key.type == "set":
             value = sorted(value)
         if type(stream := key.value) is Stream:
-            groups = [(each.last_id, stream.lag(each), [*each.all_held()]) for each in stream.groups.values()]
+            groups = [
+                (each.last_id, stream.lag(each), [*each.pending_rows()]) for each in stream.groups.values()
+            ]
             value = value, groups, stream.last_id, stream.max_deleted
         found[key.name] = value, key.deadline_ms
     return found
@@ -156,7 +158,7 @@ def test_a_consumer_group_keeps_the_entries_that_it_has_not_read() -> None:
     machine = Log(before + create, split("DEL q"), create + after + read).without(3)
     group = machine.keyspace.database(0).find(b"q").groups[b"g"]
     assert group.last_id >> 64 == 4
-    held = [(id_ >> 64, consumer) for id_, consumer, _, _ in group.all_held()]
+    held = [(id_ >> 64, consumer) for id_, consumer, _, _ in group.pending_rows()]
     assert held == [(1, b"rescued"), (2, b"rescued"), (4, b"other")]
 
 

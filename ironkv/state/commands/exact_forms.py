@@ -316,7 +316,7 @@ def _deliver(
                 for skipped, _ in stream.entries.between(group.last_id + 1, id_ - 1):
                     stream.pass_on(group, skipped)
                     if skipped not in group.pending:
-                        group.hold(skipped, consumer_of(db, key, group, RESCUED, now_ms), 0, 0)
+                        group.add_pending(skipped, consumer_of(db, key, group, RESCUED, now_ms), 0, 0)
                 deliver_new(stream, group, consumer, request, now_ms)
             elif (pending := group.pending.get(id_)) is not None:
                 group.hand_over(id_, pending, consumer)

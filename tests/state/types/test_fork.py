@@ -157,13 +157,13 @@ def test_an_overlay_of_a_dict_behaves_like_a_dict_in_the_same_order(
 def test_pending_entries_of_a_fork_are_those_of_a_set(base: set[int], toggled: list[int]) -> None:
     group = ConsumerGroup(0, 0, GroupsSize())
     group.add_consumer(b"c", 0)
-    group.hold_all((id_, b"c", 0, 1) for id_ in base)
+    group.add_pending_rows((id_, b"c", 0, 1) for id_ in base)
     fork = group.fork(GroupsSize())
     consumer = fork.consumers[b"c"]
     model = {*base}
     for id_ in toggled:
         if not fork.release(id_):
-            fork.hold(id_, consumer, 0, 1)
+            fork.add_pending(id_, consumer, 0, 1)
         model ^= {id_}
         assert len(consumer.ids) == len(model)
         assert [*consumer.ids] == sorted(model)
@@ -185,7 +185,7 @@ def test_draining_the_pending_entries_of_a_fork_is_linear(monkeypatch: pytest.Mo
     monkeypatch.setattr(SortedList, "irange", counted)
     group = ConsumerGroup(0, 0, GroupsSize())
     group.add_consumer(b"c", 0)
-    group.hold_all((id_, b"c", 0, 1) for id_ in range(200))
+    group.add_pending_rows((id_, b"c", 0, 1) for id_ in range(200))
     fork = group.fork(GroupsSize())
     for id_ in range(200):
         assert next(fork.pending.irange(0)) == next(fork.consumers[b"c"].ids.irange(0)) == id_
@@ -331,7 +331,7 @@ def _hold(stream: Stream, one: int, other: int) -> None:
     consumer = group.consumers[word(one % 3 + 1)]
     pending = group.pending.get(id_)
     if pending is None:
-        group.hold(id_, consumer, one, 1)
+        group.add_pending(id_, consumer, one, 1)
     else:
         group.hand_over(id_, pending, consumer)
         pending.deliver_again(one)
@@ -359,7 +359,7 @@ STREAM: list[Step] = [
     lambda value, one, other: _hold(value, one, other),
     lambda value, one, other: _group(value, one).release(_id(value, other)),
     lambda value, one, other: _group(value, one).remove_consumer(word(other % 3 + 1)),
-    lambda value, one, other: [*_group(value, one).all_held()],
+    lambda value, one, other: [*_group(value, one).pending_rows()],
     lambda value, one, other: _consumers(_group(value, one)),
     lambda value, one, other: value.remove_group(b"g1") if one % 3 == 0 else None,
     lambda value, one, other: [name for name, _ in value.groups_in_order()],

@@ -134,7 +134,7 @@ def _claim(
     if pending is None:
         if not claim.force:
             return False
-        pending = group.hold(id_, consumer, now_ms, 1)
+        pending = group.add_pending(id_, consumer, now_ms, 1)
     elif claim.idle_ms and now_ms - pending.delivered_ms < claim.idle_ms:
         return False
     group.hand_over(id_, pending, consumer)

@@ -354,8 +354,8 @@ def idle_entries(stream: Stream, group: ConsumerGroup, delivered_ms: int) -> Ite
 
     The oldest delivery comes first. Ids of entries that have been deleted from the stream are left out.
     """
-    held = ((each.delivered_ms, id_) for id_, each in group.pending.items())
-    idle = sorted(each for each in held if each[0] <= delivered_ms)
+    by_delivery = ((each.delivered_ms, id_) for id_, each in group.pending.items())
+    idle = sorted(each for each in by_delivery if each[0] <= delivered_ms)
     return (id_ for _, id_ in idle if id_ in stream.entries)
 
 
@@ -373,7 +373,7 @@ def deliver_new(
             continue
         pending = group.pending.get(id_)
         if pending is None:
-            group.hold(id_, consumer, now_ms, 1)
+            group.add_pending(id_, consumer, now_ms, 1)
         else:  # XGROUP SETID has set the group back
             group.hand_over(id_, pending, consumer)
             pending.delivered_ms = now_ms

@@ -24,7 +24,7 @@ from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.rdb.formats.writer import INT64, length, string
 from ironkv.state.types.stream_blocks import HALF_MAX, Block, Entries, Id, id_of, signed
-from ironkv.state.types.stream_groups import ConsumerGroup, Held
+from ironkv.state.types.stream_groups import ConsumerGroup, PendingRow
 from ironkv.state.types.streams import Stream
 
 PLAIN: Final = 15
@@ -93,7 +93,7 @@ def _group(group: ConsumerGroup, kind: int) -> Iterator[bytes]:
     yield _id(group.last_id)
     yield length(group.entries_read & HALF_MAX)
     yield length(len(group.pending))
-    for id_, _, delivered_ms, deliveries in group.all_held():
+    for id_, _, delivered_ms, deliveries in group.pending_rows():
         yield id_.to_bytes(16, "big") + INT64.pack(delivered_ms) + length(deliveries & HALF_MAX)
     yield length(len(group.consumers))
     for consumer in group.in_order():
@@ -243,7 +243,7 @@ def _read_group(source: ByteSource, kind: int, group: ConsumerGroup) -> None:
         pending[id_] = source.milliseconds(), signed(source.length())
     if len(pending) != count:
         raise Corrupt("a stream group has the same pending id twice")
-    held: list[Held] = []
+    rows: list[PendingRow] = []
     for _ in range(source.length()):
         name = source.string()
         seen_ms = source.milliseconds()
@@ -255,7 +255,7 @@ def _read_group(source: ByteSource, kind: int, group: ConsumerGroup) -> None:
             id_ = source.take(16)
             if id_ not in pending:
                 raise Corrupt("a consumer's pending id is missing in its group or has two consumers")
-            held.append((int.from_bytes(id_, "big"), name, *pending.pop(id_)))
+            rows.append((int.from_bytes(id_, "big"), name, *pending.pop(id_)))
     for _ in range(source.length() if kind >= WITH_RELEASED else 0):
         id_ = source.take(16)
         if id_ not in pending:
@@ -263,7 +263,7 @@ def _read_group(source: ByteSource, kind: int, group: ConsumerGroup) -> None:
         source.dropped.add(f"the marks of XNACK: such entries belong to the consumer `{RELEASED.decode()}`")
         if RELEASED not in group.consumers:
             group.add_consumer(RELEASED, 0)
-        held.append((int.from_bytes(id_, "big"), RELEASED, 0, pending.pop(id_)[1]))
+        rows.append((int.from_bytes(id_, "big"), RELEASED, 0, pending.pop(id_)[1]))
     if pending:
         raise Corrupt("a pending id belongs to no consumer")
-    group.hold_all(sorted(held))
+    group.add_pending_rows(sorted(rows))
