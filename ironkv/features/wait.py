@@ -39,17 +39,17 @@ class Wait(NamedTuple):
     began_ms: float
     """Monotonic time at which the wait began."""
 
-    def holding(self, driver: Driver) -> tuple[int, int]:
+    def durable_copies(self, driver: Driver) -> tuple[int, int]:
         """Return (1 if this node has the entry on disk else 0, number of followers that have it on disk)."""
         followers = sum(follower.match >= self.entry for follower in driver.core.followers.values())
         return int(driver.core.durable_index >= self.entry), followers
 
     def is_over(self, driver: Driver) -> bool:
-        local, replicas = self.holding(driver)
+        local, replicas = self.durable_copies(driver)
         return local >= self.local and replicas >= self.replicas
 
     def reply(self, driver: Driver) -> Reply:
-        local, replicas = self.holding(driver)
+        local, replicas = self.durable_copies(driver)
         return [local, replicas] if self.aof else replicas
 
 

@@ -114,7 +114,7 @@ class BusySignal:
         if reader is not None and (script is None or self._runner.running is not None):
             self._on_read(frame, reader, used_s)
             return
-        self._loop.hold(frame)
+        self._loop.suspend_until_heartbeat(frame)
         # Every other leader would have to check and apply the same write, so an election would only do
         # harm. Other work, such as parsing a huge request, may be a fault of this node alone.
         is_writing = self._group.keyspace.applying or (script is not None and script.has_written)
@@ -137,7 +137,7 @@ class BusySignal:
         timer = self._reads.timer
         command = reader.f_locals["command"]
         timer.count(reader.f_locals["client"].id, command, used_s)
-        self._reads.budget.hold()
+        self._reads.budget.suspend_until_heartbeat()
         # The heartbeats cover the time that an aborted read needs to unwind and to free its memory. They stop
         # if the reads cannot be aborted, so that the followers replace this leader after all.
         if not (timer.is_overrun and timer.is_replaceable):

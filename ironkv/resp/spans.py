@@ -86,12 +86,12 @@ def split_counted(data: bytes, count: int) -> list[bytes]:
 class ReplySplitter:
     """Splitter of one connection's stream of bytes into encoded replies, however the stream is divided."""
 
-    __slots__ = ("_items_left", "_line", "_pieces", "_string_left", "held", "is_inside")
+    __slots__ = ("_items_left", "_line", "_pieces", "_string_left", "buffered_bytes", "is_inside")
 
     def __init__(self) -> None:
         self.is_inside = False
         """Whether a reply has begun and is still incomplete."""
-        self.held = 0
+        self.buffered_bytes = 0
         """Bytes of the incomplete reply that `take` would return."""
         self._pieces: list[bytes] = []
         """These bytes. They are joined only once, so that a large reply does not take quadratic time."""
@@ -132,17 +132,17 @@ class ReplySplitter:
         self._string_left = at - size
         if start < size:
             self._pieces.append(data[start:size])
-            self.held += size - start
+            self.buffered_bytes += size - start
         return replies
 
     @property
     def first_byte(self) -> bytes:
-        """First byte of what `take` would return. `held` must not be 0."""
+        """First byte of what `take` would return. `buffered_bytes` must not be 0."""
         return self._pieces[0][:1]
 
     def take(self) -> bytes:
         """Remove and return what has arrived of the incomplete reply. `split` will return only the rest."""
         pieces = self._pieces
         self._pieces = []
-        self.held = 0
+        self.buffered_bytes = 0
         return b"".join(pieces)

@@ -35,7 +35,7 @@ class Backpressure:
         self._group = group
         self._limits = group.settings.limits
         self._in_flight = group.proposals.in_flight
-        self.held_back: dict[Client, None] = {}
+        self.stopped_clients: dict[Client, None] = {}
         """Clients that `limits.max_proposal_bytes` has stopped."""
         self._writer = 0
         """Id of the client that has written last."""
@@ -51,7 +51,7 @@ class Backpressure:
             client.pause_reading("pending")
         if self._in_flight.bytes > self._limits.max_proposal_bytes:
             client.pause_reading("proposals")
-            self.held_back[client] = None
+            self.stopped_clients[client] = None
         client.pending_bytes += size
         if client.id != self._writer:
             if self._writer:
@@ -88,13 +88,13 @@ class Backpressure:
     def release(self) -> None:
         """Resume the clients that `limits.max_proposal_bytes` has stopped, once half of it is free."""
         if self._in_flight.bytes <= self._limits.max_proposal_bytes // 2:
-            held_back = self.held_back
-            self.held_back = {}
-            for client in held_back:
+            stopped_clients = self.stopped_clients
+            self.stopped_clients = {}
+            for client in stopped_clients:
                 client.resume_reading("proposals")
 
     def leave(self, client: Client) -> None:
         """Forget a disconnected client, so that the next client to write counts as the only writer."""
-        self.held_back.pop(client, None)
+        self.stopped_clients.pop(client, None)
         if client.id == self._writer:
             self._writer = 0

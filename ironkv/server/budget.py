@@ -27,13 +27,13 @@ RENEWED_FROM_NS: Final = 10_000_000
 class Budget:
     """Time budget for one iteration of the event loop."""
 
-    __slots__ = ("_group", "_spent_ns", "_was_emptied", "is_held", "is_spent", "waiting")
+    __slots__ = ("_group", "_spent_ns", "_was_emptied", "is_spent", "waiting", "waits_for_heartbeat")
 
     def __init__(self, group: Group) -> None:
         self._group = group
         self._spent_ns = 0
         self.is_spent = False
-        self.is_held = False
+        self.waits_for_heartbeat = False
         """Whether the budget counts as spent until `release`, however little work has been done."""
         self.waiting: deque[Callable[[], None]] = deque()
         """Work that waits for the next iteration, oldest first."""
@@ -51,20 +51,20 @@ class Budget:
         self._spent_ns = self._spent_ns + ns
         if before <= RENEWED_FROM_NS < self._spent_ns:
             self._group.scheduler.call_later(0, self._renew)
-        self.is_spent = self._spent_ns > TURN_NS or self.is_held
+        self.is_spent = self._spent_ns > TURN_NS or self.waits_for_heartbeat
 
-    def hold(self) -> None:
+    def suspend_until_heartbeat(self) -> None:
         """Treat the budget as spent until `release`. A signal handler may call this."""
-        self.is_held = True
+        self.waits_for_heartbeat = True
         self.is_spent = True
 
     def release(self) -> None:
-        """Undo `hold`. The waiting work continues in the next iteration."""
-        self.is_held = False
+        """Undo `suspend_until_heartbeat`. The waiting work continues in the next iteration."""
+        self.waits_for_heartbeat = False
         self._group.scheduler.call_later(0, self._renew)
 
     def _renew(self) -> None:
-        if self.is_held:
+        if self.waits_for_heartbeat:
             return
         if self.is_spent:
             self._group.wake()

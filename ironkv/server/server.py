@@ -96,7 +96,7 @@ class Server:
         if self.barriers.waiting:
             self.barriers.release()
         self.clients.flush()
-        if self.backpressure.held_back:
+        if self.backpressure.stopped_clients:
             self.backpressure.release()
 
     def _sample(self) -> None:

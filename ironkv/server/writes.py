@@ -90,7 +90,7 @@ class UserChanges:
         self._in_flight: list[FutureReceiver] = []
         self._waiting: list[Client] = []
 
-    def holds(self, client: Client) -> bool:
+    def must_wait(self, client: Client) -> bool:
         """Return whether the client's change of a user must wait, and if so, suspend the client.
 
         When the client resumes, its request starts over, so its permissions are checked again.
@@ -161,7 +161,7 @@ class Writes:
         if instead is not None and instead(client, command, args):
             return True
         if command.changes_users:
-            if client.pending or self.user_changes.holds(client):
+            if client.pending or self.user_changes.must_wait(client):
                 return False
             client.written_name = args[0]
             client.wait_for(self.submit_everywhere(client, [command.wire_name, *args[1:]]))

@@ -66,7 +66,7 @@ def requests(data: bytes) -> None:
             second += in_pieces.feed(piece) if single is None else [single]
     assert first == second, "the requests depend on how the bytes were cut"
     assert (whole.error is None) == (in_pieces.error is None)
-    assert whole.held <= len(data) + REQUEST_MAX
+    assert whole.buffered_bytes <= len(data) + REQUEST_MAX
     for request in first:
         assert all(type(word) is bytes for word in request)
     assert whole.error is None or isinstance(whole.error, ProtocolError)

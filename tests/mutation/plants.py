@@ -1685,8 +1685,8 @@ PLANTS: Final = (
     Plant(
         "the reply to a forwarded write comes before this node has applied the write",
         "features/forwarding/forwarder.py",
-        "if not held and not request_group.recorded:",
-        "if not held:",
+        "if not deferred_replies and not request_group.recorded:",
+        "if not deferred_replies:",
         ("tests/features/forwarding/test_forwarding.py",),
     ),
     Plant(
@@ -1903,7 +1903,7 @@ PLANTS: Final = (
     Plant(
         "U5: one user fills the table of sessions",
         "features/sessions/sessions.py",
-        "if held_by(largest) > held_by(user) + 1 and",
+        "if owned_by(largest) > owned_by(user) + 1 and",
         "if False and",
         SESSION_LIMITS,
     ),
@@ -2646,14 +2646,14 @@ PLANTS: Final = (
     Plant(
         "U2: a pipeline of medium reads does not wait for the Raft timer",
         "server/reads.py",
-        " or budget.is_held)",
+        " or budget.waits_for_heartbeat)",
         ")",
         LONG_READS[:1],
     ),
     Plant(
         "a pipeline of slow refusals does not wait for the Raft timer",
         "node/busy_signal.py",
-        "        self._loop.hold(frame)\n",
+        "        self._loop.suspend_until_heartbeat(frame)\n",
         "",
         ("tests/server/test_unmeasured_work.py",),
     ),
@@ -4649,7 +4649,7 @@ PLANTS: Final = (
     Plant(
         "V3: a user creates itself behind its deletion",
         "server/writes.py",
-        "            if client.pending or self.user_changes.holds(client):\n",
+        "            if client.pending or self.user_changes.must_wait(client):\n",
         "            if client.pending:\n",
         (SHARDS, *ACCESS, "tests/features/acl/test_authorization.py"),
     ),
@@ -5423,7 +5423,7 @@ PLANTS: Final = (
     Plant(
         "pace, idle: postponed consumer groups are examined in every turn",
         "features/blocking/blocking.py",
-        "if queue.is_postponed and self._pacing.holds_back([queue.key[1]]):",
+        "if queue.is_postponed and self._pacing.waits_for_portion([queue.key[1]]):",
         "if False:",
         ("tests/features/blocking/test_many_waiters.py",),
     ),

@@ -195,14 +195,14 @@ class Authorizer(Feature, Observer):
         """Log a new or reset client in as the default user, if that user needs no password."""
         self._become(client, DEFAULT_NAME, self.accounts.open)
 
-    def holds_login(self, client: Client, name: bytes, password: bytes) -> bool:
+    def login_waits_for_catch_up(self, client: Client, name: bytes, password: bytes) -> bool:
         """Return whether a failed login must wait until this node has caught up, and then be checked again.
 
         The failure goes into ACL LOG before the wait. A correct password gets its reply immediately, so the
         delay alone tells an attacker that a guess was wrong. If the failure were logged after the wait, the
         attacker could disconnect during the wait, and guess passwords without leaving a trace.
         """
-        if self.accounts.accepts(name, password) or not self.stale_denials.holds(client):
+        if self.accounts.accepts(name, password) or not self.stale_denials.waits_for_catch_up(client):
             return False
         self._log_failed_login(client, name)
         client.enter(_FailureLogged())
@@ -321,7 +321,7 @@ class Authorizer(Feature, Observer):
         database.
         """
         if type(error) is PermissionDenied and depends_on_reason(command):
-            if self.stale_denials.holds(client):
+            if self.stale_denials.waits_for_catch_up(client):
                 return False
             error = self.stale_denials.error_for(client, error)
         client.refuse(command, args, error)

@@ -32,7 +32,7 @@ class StaleDenials:
         self._reads = server.reads
         self._freshness_checks = server.freshness_checks
 
-    def holds(self, client: Client) -> bool:
+    def waits_for_catch_up(self, client: Client) -> bool:
         """Return whether a denied request must wait until this node has caught up, and then be checked again.
 
         This also begins the wait. So call it only from the function that runs the request (an `Executor`).

@@ -55,7 +55,7 @@ class ConfigCommands(Feature):
         """
         if not (self.group.leading and sets_shared(args)):
             return here(client, command, args)
-        if client.pending or self.server.writes.user_changes.holds(client):
+        if client.pending or self.server.writes.user_changes.must_wait(client):
             return False
         return here(client, command, args)
 

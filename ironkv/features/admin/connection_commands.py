@@ -114,10 +114,10 @@ class ConnectionCommands(Feature):
             except CommandError:  # the handler gives this error
                 return False
         elif self._lacks_default_password(args):
-            return self._authorizer.stale_denials.holds(client)
+            return self._authorizer.stale_denials.waits_for_catch_up(client)
         else:
             login = login_of_auth(args)
-        return login is not None and self._authorizer.holds_login(client, *login)
+        return login is not None and self._authorizer.login_waits_for_catch_up(client, *login)
 
     @serves("SELECT")
     def select(self, client: Client, args: Args) -> Reply:

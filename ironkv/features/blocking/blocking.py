@@ -222,7 +222,7 @@ class Blocking(Feature, Observer):
             group.submit_item(waiter, waiter.item, admission.cost_on_draft, waiter.database)
 
     def _read_in_batch(self, waiter: Waiter) -> Reply:
-        if self._pacing.holds_back(waiter.keys) and waiter.overdue is None:
+        if self._pacing.waits_for_portion(waiter.keys) and waiter.overdue is None:
             return None
         try:
             found = self._new_entries(waiter)
@@ -506,7 +506,7 @@ class Blocking(Feature, Observer):
         """Retry as many waiters of a queue as its key can serve."""
         # With 8,000 consumer groups, counting the entries of each one again in every turn would take longer
         # than serving a portion.
-        if queue.is_postponed and self._pacing.holds_back([queue.key[1]]):
+        if queue.is_postponed and self._pacing.waits_for_portion([queue.key[1]]):
             self._ready[queue] = None
             return
         queue.is_postponed = False
@@ -520,7 +520,7 @@ class Blocking(Feature, Observer):
                     return
                 if waiter.has_tried_since_last_change:
                     continue
-                if waiter.type_name == b"stream" and self._pacing.holds_back(waiter.keys):
+                if waiter.type_name == b"stream" and self._pacing.waits_for_portion(waiter.keys):
                     queue.is_postponed = True
                     queue.may_follow = False
                     self._ready[queue] = None
@@ -604,7 +604,7 @@ class Blocking(Feature, Observer):
                 continue
             if earlier is not None and not waiter.wants_as(earlier):
                 return
-            if is_stream and self._pacing.holds_back(waiter.keys):
+            if is_stream and self._pacing.waits_for_portion(waiter.keys):
                 break
             self._attempt(waiter, follows=True)
             if not waiter.pending:

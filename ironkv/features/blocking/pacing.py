@@ -53,7 +53,7 @@ class Pacing:
         """Monotonic time of the newest reply."""
         self._patience_ms = PATIENCE_MS
 
-    def holds_back(self, keys: list[bytes]) -> bool:
+    def waits_for_portion(self, keys: list[bytes]) -> bool:
         """Return whether a reader of the streams `keys` must wait for the next portion.
 
         The caller needs no timer: when the next portion is due, this class has the node examine the waiting

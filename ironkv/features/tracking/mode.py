@@ -74,29 +74,30 @@ def joined(before: TrackingMode | None, mode: TrackingMode) -> TrackingMode:
         raise CommandError(f"ERR You can't switch OPTIN/OPTOUT mode {_OTHER_MODE}")
     if not mode.broadcast:
         return mode
-    held = before.prefixes if before is not None else ()
-    _check_overlaps(mode.prefixes, held)
-    return mode._replace(prefixes=tuple(dict.fromkeys((*held, *(mode.prefixes or (b"",))))))
+    existing = before.prefixes if before is not None else ()
+    _check_overlaps(mode.prefixes, existing)
+    return mode._replace(prefixes=tuple(dict.fromkeys((*existing, *(mode.prefixes or (b"",))))))
 
 
-def _check_overlaps(given: tuple[bytes, ...], held: tuple[bytes, ...]) -> None:
+def _check_overlaps(given: tuple[bytes, ...], existing: tuple[bytes, ...]) -> None:
     """Raise CommandError if a new BCAST prefix overlaps with another one, as `user:` does with `user:1`.
 
-    `given` are the new prefixes, and `held` are those that the client already has. Comparing all pairs would
-    take minutes for a request of one megabyte. It is enough to sort the prefixes and compare neighbors,
+    `given` are the new prefixes, and `existing` are those that the client already has. Comparing all pairs
+    would take minutes for a request of one megabyte. It is enough to sort the prefixes and compare neighbors,
     because a prefix sorts directly before the strings that begin with it.
     """
-    if given and b"" in held:  # it came from a BCAST without PREFIX, so it may overlap with held ones, too
-        raise _overlap(given[0], b"", is_held=True)
-    prefixes = (*given, *held) if given else ()
+    # The empty prefix came from a BCAST without PREFIX, so it may overlap with existing ones, too.
+    if given and b"" in existing:
+        raise _overlap(given[0], b"", is_existing=True)
+    prefixes = (*given, *existing) if given else ()
     for first, second in pairwise(sorted(range(len(prefixes)), key=prefixes.__getitem__)):
         if prefixes[second].startswith(prefixes[first]):
             earlier, later = sorted((first, second))
-            raise _overlap(prefixes[earlier], prefixes[later], is_held=later >= len(given))
+            raise _overlap(prefixes[earlier], prefixes[later], is_existing=later >= len(given))
 
 
-def _overlap(prefix: bytes, other: bytes, *, is_held: bool) -> CommandError:
-    what = "an existing prefix" if is_held else "another provided prefix"
+def _overlap(prefix: bytes, other: bytes, *, is_existing: bool) -> CommandError:
+    what = "an existing prefix" if is_existing else "another provided prefix"
     return CommandError(
         f"ERR Prefix '{decode_text(prefix)}' overlaps with {what} '{decode_text(other)}'. "
         "Prefixes for a single client must not overlap."

@@ -161,7 +161,7 @@ class Tracking(Feature, Observer):
             (b"broken_redirect", tracking.is_broken),
         )
         return {
-            b"flags": Members([flag for flag, holds in flags if holds]),
+            b"flags": Members([flag for flag, is_set in flags if is_set]),
             b"redirect": mode.redirect,
             b"prefixes": sorted(mode.prefixes),
         }

@@ -268,7 +268,7 @@ class Transactions(Feature):
             return self._redirect(client, queue)
         if self.group.write_refusal is not None:
             return self._abort(client, self.group.write_refusal)
-        if queue.changes_users and self.server.writes.user_changes.holds(client):
+        if queue.changes_users and self.server.writes.user_changes.must_wait(client):
             return False
         if queue.bytes > LONG_TRANSACTION and (refusal := self._admission.refusal_for_length(queue.commands)):
             return self._abort(client, refusal)
@@ -428,7 +428,9 @@ class Transactions(Feature):
             must_be_exact = watching is not None or WRITE in queue.routes
             if (READ in queue.routes or must_be_exact) and not self._may_read(client, must_be_exact):
                 return False
-            if (slow or queue.has_script or reads.budget.is_held) and reads.waits_for_budget(client):
+            if (slow or queue.has_script or reads.budget.waits_for_heartbeat) and reads.waits_for_budget(
+                client
+            ):
                 return False
         if watching is not None and self._is_void(watching.watch):
             self.discard(client)

@@ -199,8 +199,8 @@ class NodeLink(asyncio.Protocol):
     def memory(self) -> int:
         """Bytes of the incomplete reply and of the unsent requests."""
         if self._transport is None:
-            return self._splitter.held
-        return self._splitter.held + self._transport.get_write_buffer_size()
+            return self._splitter.buffered_bytes
+        return self._splitter.buffered_bytes + self._transport.get_write_buffer_size()
 
     @property
     def is_aborted(self) -> bool:
@@ -324,7 +324,7 @@ class NodeLink(asyncio.Protocol):
         owner = self._owner
         for wire in replies:
             self._deliver(wire)
-        if splitter.held and (self._is_in_parts or self._begins_parts()):
+        if splitter.buffered_bytes and (self._is_in_parts or self._begins_parts()):
             self._is_in_parts = True
             self._owner.on_part(splitter.take(), is_last=False)
         owner.on_chunk_end(len(data))
@@ -332,7 +332,7 @@ class NodeLink(asyncio.Protocol):
     def _begins_parts(self) -> bool:
         """Return whether to pass on the incomplete reply in parts. The proxy reads some kinds only whole."""
         splitter = self._splitter
-        if splitter.held < HOLD_MAX or self._asked:
+        if splitter.buffered_bytes < HOLD_MAX or self._asked:
             return False
         if splitter.first_byte in b">-+":  # a push, an error or a status
             return False

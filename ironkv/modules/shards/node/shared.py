@@ -31,7 +31,7 @@ from ironkv.modules.shards.node.distribution import Distribution
 from ironkv.modules.shards.node.messages import Envelope, SharedRequest, SharedResponse
 from ironkv.modules.shards.node.own_log import OwnLog
 from ironkv.resp.replies import Reply, Status
-from ironkv.server.client import HELD, Client
+from ironkv.server.client import REPLY_DEFERRED, Client
 from ironkv.server.console_client import ConsoleClient
 from ironkv.server.server import Server
 from ironkv.server.states import Executor
@@ -278,7 +278,7 @@ class FirstShardCommands:
             return False
         if command.changes_users:  # `after_spreading` delays that reply
             return True
-        client.pause_reading(HELD)
+        client.pause_reading(REPLY_DEFERRED)
         self._held.add(client)
         self._running.append(client)
         self._own.wake()
@@ -316,7 +316,7 @@ class FirstShardCommands:
 
     def _release(self, client: Client) -> None:
         self._held.discard(client)
-        client.resume_reading(HELD)
+        client.resume_reading(REPLY_DEFERRED)
         if client.waits_for is self:
             client.resume()
         client.schedule_flush()
