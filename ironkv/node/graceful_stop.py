@@ -127,7 +127,7 @@ def _cancel_rest(server: Server) -> None:
         client.close_instead()
         client.forget()
     group.proposals.refuse(group.redirects.write_lost())
-    group.end_hold(group.redirects.write_lost())
+    group.request_unpin(group.redirects.write_lost())
 
 
 async def wait_until(group: Group, reached: Callable[[], bool], limit_s: float = DRAIN_S) -> None:

@@ -229,9 +229,9 @@ class RaftCore:
         transfer = self._lead.transfer if self._lead is not None else None
         return transfer.target if transfer is not None else None
 
-    def lease_holds(self, now: float) -> bool:
+    def has_valid_lease(self, now: float) -> bool:
         """Return whether the lease holds, so that a read at `commit` needs no ReadIndex round."""
-        return self._lead is not None and self._lead.lease_holds(now)
+        return self._lead is not None and self._lead.has_valid_lease(now)
 
     def lease_until(self) -> float:
         """Return the time in ms at which the lease expires unless it is extended; -inf without a lease."""

@@ -2,7 +2,7 @@
 
 A node that forgets its vote in a crash can vote twice, and one term can then have two leaders. So Raft
 requires that this state is "updated on stable storage before responding to RPCs" (figure 2). This module
-holds back each message that depends on the state, such as a granted vote or a request for votes, until the
+defers each message that depends on the state, such as a granted vote or a request for votes, until the
 current state has been fsynced.
 
 The state also includes the flag `recovering`, which is set while a node that has lost its disk is catching up
@@ -16,7 +16,7 @@ from ironkv.raft.messages import Message
 
 
 class PersistentState:
-    __slots__ = ("_held", "_version", "_writing", "durable", "recovering", "term", "voted_for", "written")
+    __slots__ = ("_deferred", "_version", "_writing", "durable", "recovering", "term", "voted_for", "written")
 
     def __init__(self, term: int, voted_for: str | None, recovering: bool) -> None:
         self.term = term
@@ -27,7 +27,7 @@ class PersistentState:
         """Whether the latest change was handed to a disk write, and whether that write has completed."""
         # At most one message per type and receiver: the newest replaces the older ones, so a stalled disk
         # cannot accumulate messages.
-        self._held: dict[tuple[type, str], Message] = {}
+        self._deferred: dict[tuple[type, str], Message] = {}
 
     def set(self, term: int, voted_for: str | None) -> None:
         """Change the term or the vote. The term never decreases, and a vote is final for its term."""
@@ -38,7 +38,7 @@ class PersistentState:
                 f"the vote in term {term} would change from {self.voted_for} to {voted_for}"
             )
         if term != self.term:
-            self._held.clear()  # replies in an older term are of no use
+            self._deferred.clear()  # replies in an older term are of no use
         self.term = term
         self.voted_for = voted_for
         self._version += 1
@@ -47,7 +47,7 @@ class PersistentState:
     def begin_recovery(self) -> None:
         """Set `recovering`, and drop the waiting messages, which still claim that the node is intact."""
         self.recovering = True
-        self._held.clear()
+        self._deferred.clear()
         self.set(self.term, self.voted_for)
 
     def finish_recovery(self, leader: str) -> None:
@@ -62,18 +62,18 @@ class PersistentState:
     def end_write(self, outbox: list[Message]) -> None:
         """Record that the write in progress is on disk. Send the messages that waited for it."""
         self.durable = self._writing == self._version
-        if self._held and self.durable:
-            outbox.extend(self._held.values())
-            self._held.clear()
+        if self._deferred and self.durable:
+            outbox.extend(self._deferred.values())
+            self._deferred.clear()
 
     def send_when_durable(self, message: Message, outbox: list[Message]) -> None:
-        """Send the message now if the hard state is durable, else hold it back until then."""
+        """Send the message now if the hard state is durable, else defer it until then."""
         if self.durable:
             outbox.append(message)
         else:
-            self._held[type(message), message.to] = message
+            self._deferred[type(message), message.to] = message
 
     def drop(self, peer: str) -> None:
-        """Discard the messages held back for `peer`: it has lost its disk."""
-        for key in [key for key in self._held if key[1] == peer]:
-            del self._held[key]
+        """Discard the deferred messages for `peer`: it has lost its disk."""
+        for key in [key for key in self._deferred if key[1] == peer]:
+            del self._deferred[key]

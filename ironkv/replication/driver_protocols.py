@@ -46,7 +46,7 @@ class DriverEnv(Protocol):
     def cannot_apply(self, entry: Entry, fault: Exception) -> FatalError:
         """Return the fatal error, extended by advice for the operator about the entry."""
 
-    def hold_writes(self, held: bool) -> None:
+    def set_draining(self, is_draining: bool) -> None:
         """Suspend clients' writes during a leadership transfer, or resume them."""
 
     def may_apply(self) -> bool:

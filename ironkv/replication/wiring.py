@@ -67,7 +67,7 @@ class Wiring:
     # -- the state
 
     def may_apply(self) -> bool:
-        return self._group.abort_hold is None
+        return self._group.abort_pin is None
 
     def applied(self, index: int, size: int, took_ms: float) -> None:
         self._group.write_refusal = None  # now, because the clients of this entry are about to write again
@@ -82,7 +82,7 @@ class Wiring:
         group = self._group
 
         def adopt() -> None:
-            group.end_hold(group.redirects.no_quorum())  # the thread reads the state that is replaced
+            group.request_unpin(group.redirects.no_quorum())  # the thread reads the state that is replaced
             group.keyspace.adopt(keyspace, Cause.SNAPSHOT)
             group.machine.applied = manifest.index
             group.machine.set_suspect(0)
@@ -97,7 +97,7 @@ class Wiring:
         if not (group.driver.core.can_install(index) and any(map(len, group.keyspace.used()))):
             return False
         if not self.may_apply():  # a thread reads the keys, and could answer that they are missing
-            group.end_hold(group.redirects.no_quorum())
+            group.request_unpin(group.redirects.no_quorum())
             return False
         log.warning(
             "snapshot %d does not fit into memory together with the old keys: dropping the old keys, and "
@@ -148,8 +148,8 @@ class Wiring:
 
     # -- roles and members
 
-    def hold_writes(self, held: bool) -> None:
-        self._events.transfer_changed(held)
+    def set_draining(self, is_draining: bool) -> None:
+        self._events.transfer_changed(is_draining)
 
     def transfer_ordered(self, target: str | None) -> None:
         self._events.transfer_ordered(target)
@@ -165,7 +165,7 @@ class Wiring:
         if self._led_term != before:
             # Abort a script that runs in a thread, even a follower's read-only one. A new leader could apply
             # nothing until the script has finished.
-            group.end_hold(group.redirects.write_lost())
+            group.request_unpin(group.redirects.write_lost())
             if before:
                 self._events.stepped_down()
         self._events.role_changed()

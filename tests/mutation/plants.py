@@ -2833,7 +2833,7 @@ PLANTS: Final = (
         "a stop ends a script before the hand-over",
         "node/graceful_stop.py",
         "features.automatic_transfer.leave()",
-        "group.end_hold(group.redirects.write_lost())",
+        "group.request_unpin(group.redirects.write_lost())",
         ("tests/proxy/test_orderly_stop.py",),
     ),
     Plant(

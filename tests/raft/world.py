@@ -536,7 +536,7 @@ class World:
     def do_lease(self, number: str) -> None:
         """lease 1: show whether the lease of node 1 holds."""
         self.tell(
-            f"n{number} lease {'holds' if self.core(number).lease_holds(self.now) else 'does not hold'}"
+            f"n{number} lease {'holds' if self.core(number).has_valid_lease(self.now) else 'does not hold'}"
         )
 
     def do_transfer(self, number: str, *target: str) -> None:

@@ -113,7 +113,7 @@ class Checks:
                 f"{node.name} leads term {term} without committed {entry.index}.{entry.term}",
             )
         for other in self.cluster.nodes.values():
-            if other is not node and other.core is not None and other.core.lease_holds(other.clock()):
+            if other is not node and other.core is not None and other.core.has_valid_lease(other.clock()):
                 must(other.core.term > term, f"{node.name} is elected while the lease of {other.name} holds")
 
     # -- the committed log ------------------------------------------------------------------------------

@@ -363,7 +363,7 @@ class Node:
     def read_under_lease(self) -> None:
         """Serve a read under the lease, like a driver that checks the lease itself."""
         core = self.core_now
-        if core.lease_holds(self.clock()) and core.commit <= self.applied:
+        if core.has_valid_lease(self.clock()) and core.commit <= self.applied:
             self.cluster.checks.answered(self, self.cluster.checks.seen, self.applied)
 
     def change(self, wanted: Callable[[Configuration], Configuration]) -> None:

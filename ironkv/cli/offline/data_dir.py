@@ -149,10 +149,10 @@ class OfflineNode(DataSource):
         """Index of the last entry that a restart would keep, committed or not."""
         if self.manifests:
             newest = self.manifests[-1]
-            is_held = self._joins(newest) and newest.index <= self.journal.last_index
+            is_in_journal = self._joins(newest) and newest.index <= self.journal.last_index
             # If the terms differ, the node crashed after it had received this snapshot from a leader, and
             # before it had emptied its journal. The entries in the journal are obsolete then.
-            if is_held and self.journal.term(newest.index) != newest.term:
+            if is_in_journal and self.journal.term(newest.index) != newest.term:
                 return newest.index
         return max(self.committed, self.journal.last_index)
 

@@ -277,11 +277,11 @@ class Runner:
             self.running = None
             busy.context = None  # it refers back to `busy`
             busy.calls.publish()
-            self._group.hold_state(None)
+            self._group.pin_state(None)
             clients.open_gate(busy)
             done(result)
 
-        self._group.hold_state(self.cancel)
+        self._group.pin_state(self.cancel)
         clients.close_gate(busy)
         if threshold_ms := self._server.settings.limits.busy_reply_threshold:
             scheduler.call_later(threshold_ms / 1000, refuse)

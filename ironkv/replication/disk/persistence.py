@@ -249,7 +249,7 @@ class Persistence:
         if needs_newer and self.compaction.entries_since <= 0:
             self._env.append_tick()  # a new snapshot needs an entry after the newest one
         self._request_snapshot(now)
-        self._receiving.caught_up_to(self._held_index)
+        self._receiving.caught_up_to(self._covered_index)
         self._receiving.run_periodic()
         self.undo_point.run_periodic()
         if not self._receiving.active:  # the old snapshot is needed until a received one is loaded
@@ -514,7 +514,9 @@ class Persistence:
         match content:
             case [transfer.OFFER, int(index), bytes(manifest)] if peer == self._env.leader():
                 log.debug("%s offers snapshot %d", peer, index)
-                self._receiving.offered(peer, index, manifest, self._held_index, self._env.driver.core.term)
+                self._receiving.offered(
+                    peer, index, manifest, self._covered_index, self._env.driver.core.term
+                )
             case [transfer.WANT, int(index)] if peer in self._env.driver.core.configuration.everybody:
                 if index <= self._machine.applied + 1 and not self.refetching.active:
                     self.requests.add(peer, index, self._env.monotonic_ms())
@@ -532,7 +534,7 @@ class Persistence:
         return self._receiving.steps
 
     @property
-    def _held_index(self) -> int:
+    def _covered_index(self) -> int:
         """Index up to which a snapshot from another node would be of no use to this node."""
         return self.refetching.wanted - 1 if self.refetching.wanted else self._machine.applied
 

@@ -68,7 +68,7 @@ class SkipCheck:
         differences = self.own.differences(theirs)
         if not differences:
             return True
-        disputed = min((skip.entry for skip in differences if self._holds(core.log, skip)), default=0)
+        disputed = min((skip.entry for skip in differences if self._has_entry(core.log, skip)), default=0)
         for message in messages:
             if isinstance(message, PreVote | Vote) and 0 < disputed <= message.last_index:
                 why = (
@@ -84,7 +84,7 @@ class SkipCheck:
         return True
 
     @staticmethod
-    def _holds(entries: Log, skip: Skip) -> bool:
+    def _has_entry(entries: Log, skip: Skip) -> bool:
         """Return whether this node has the entry of a skip in any form."""
         if entries.knows(skip.entry):
             return entries.term(skip.entry) == skip.term

@@ -346,7 +346,7 @@ class AutomaticTransfer:
             or self._is_stopping
             or self._tried is not None
             or group.driver.transferring
-            or group.abort_hold is not None
+            or group.abort_pin is not None
             or group.membership.is_busy
             or (upstream is not None and upstream.is_transferring)
         )

@@ -1,4 +1,4 @@
-"""Carries out a leadership transfer (Raft thesis, section 3.10), and holds back writes while it lasts.
+"""Carries out a leadership transfer (Raft thesis, section 3.10), and suspends writes while it lasts.
 
 From the request until a leader is known again, new writes wait. Writes that were accepted earlier get one
 second (`DRAIN_MS`) to reach the log. After that, the transfer begins without them, even if a script is still
@@ -22,16 +22,17 @@ DRAIN_MS: Final = 1_000.0
 
 
 class RequestedTransfer:
-    """Transfer that was requested on this node. `hold_writes` suspends or resumes clients' writes."""
+    """Transfer that was requested on this node. `set_draining` suspends or resumes clients' writes."""
 
-    def __init__(self, core: RaftCore, hold_writes: Callable[[bool], None]) -> None:
+    def __init__(self, core: RaftCore, set_draining: Callable[[bool], None]) -> None:
         self._core = core
-        self._hold_writes = hold_writes
+        self._set_draining = set_draining
         self._target: str | None = None
         """Target of the requested transfer; None for the follower that is best when it begins."""
         self.drains_until: float | None = None
         """Monotonic time in ms at which the requested transfer begins at the latest; None if none waits."""
-        self.holds_writes = False
+        self.is_draining = False
+        """Whether new writes wait, which they do from the request until a leader is known again."""
         self._logged_target: str | None = None
 
     @property
@@ -40,15 +41,15 @@ class RequestedTransfer:
         return self.drains_until is not None or self._core.transferring_to is not None
 
     def request(self, target: str | None, now: float, *, drains: bool) -> None:
-        """Hold new writes. Raises NotAvailable if no follower can take over."""
+        """Suspend new writes. Raises NotAvailable if no follower can take over."""
         self._core.successor(target, now)
         self._target = target
         if not drains:
             self.drains_until = now
         elif self.drains_until is None:  # a repeated request must not postpone the transfer
             self.drains_until = now + DRAIN_MS
-        self.holds_writes = True
-        self._hold_writes(True)
+        self.is_draining = True
+        self._set_draining(True)
 
     def begin_if_due(self, now: float, *, is_drained: bool) -> None:
         """Begin the requested transfer once all earlier writes are logged, or their time is up."""
@@ -63,8 +64,8 @@ class RequestedTransfer:
     def end_if_over(self) -> None:
         """Resume the writes if the transfer is over and a leader is known."""
         if not self.is_active and self._core.leader is not None:
-            self.holds_writes = False
-            self._hold_writes(False)
+            self.is_draining = False
+            self._set_draining(False)
 
     def log_progress(self, *, is_writing: bool) -> None:
         """Log a transfer that has begun. The core also starts one itself when the disk stalls."""

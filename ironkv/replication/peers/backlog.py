@@ -60,12 +60,12 @@ def must_publishers_wait(
     keeping_up = 1 + sum(backlog.keeps_up() for backlog in backlogs)  # this node has all messages
     majority_keeps_up = 2 * keeping_up > 1 + peers
     # Ask every link, so that the time is counted for all of them at once.
-    answers = [backlog.holds_up_publishers(majority_keeps_up) for backlog in (*backlogs, *learners)]
+    answers = [backlog.blocks_publishers(majority_keeps_up) for backlog in (*backlogs, *learners)]
     return any(answers)
 
 
 class LinkBacklog:
-    """Unsent bytes of one connection, and the time for which they have held up the publishers."""
+    """Unsent bytes of one connection, and the time for which they have blocked the publishers."""
 
     def __init__(self, transport: asyncio.WriteTransport) -> None:
         self._transport = transport
@@ -106,7 +106,7 @@ class LinkBacklog:
         is_idle = self._published + in_send_buffer(self._transport) < CAUGHT_UP_BYTES
         return is_idle and not self._was_left_behind
 
-    def holds_up_publishers(self, majority_keeps_up: bool) -> bool:
+    def blocks_publishers(self, majority_keeps_up: bool) -> bool:
         """Return whether publishers must wait for this link. After too long, start dropping messages.
 
         `majority_keeps_up` says that a majority of the nodes has received nearly everything. Only then does

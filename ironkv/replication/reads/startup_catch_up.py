@@ -44,7 +44,7 @@ class StartupCatchUp:
         group = self._group
         if not group.loading:
             group.events.serving_changed.unsubscribe(self._on_recovered)
-            self.may_lack_password = self._has_just_joined() or self._holds_change_of_default_user()
+            self.may_lack_password = self._has_just_joined() or self._journal_changes_default_user()
             self._check()
 
     def _has_just_joined(self) -> bool:
@@ -55,7 +55,7 @@ class StartupCatchUp:
         """
         return self._group.driver.core.recovering and bool(self._group.persistence.directory.first.addresses)
 
-    def _holds_change_of_default_user(self) -> bool:
+    def _journal_changes_default_user(self) -> bool:
         journal = self._group.persistence.journal
         index = self._group.machine.applied + 1
         while index <= journal.last_index:

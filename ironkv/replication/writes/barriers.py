@@ -115,17 +115,17 @@ class Barriers:
         passed on immediately. A node that does not answer, for example because it is frozen or loading,
         delays the reply by at most `Group.timeout_ms`.
         """
-        held = ReplyFuture()
-        held.waits = False
+        deferred = ReplyFuture()
+        deferred.waits = False
 
         def settled(reply: Reply) -> None:
             if isinstance(reply, Exception):
-                held.resolve(reply)
+                deferred.resolve(reply)
             else:
-                self._ask(set(self._group.reachable()), lambda: held.resolve(reply))
+                self._ask(set(self._group.reachable()), lambda: deferred.resolve(reply))
 
         future.then(settled)
-        return held
+        return deferred
 
     def has_applied(self, peer: str, index: int) -> bool:
         """Return whether `peer` has confirmed on its current connection that it has applied entry `index`.

@@ -6,11 +6,11 @@ snapshots. A client can overwrite that much faster than a snapshot is written, a
 although the data has not grown.
 
 So each node computes an *allowance* from the progress of its snapshot: the bytes that may be logged for now.
-Followers report theirs to the leader. The leader holds writes back unless a majority of the nodes, including
+Followers report theirs to the leader. The leader delays writes unless a majority of the nodes, including
 the leader itself, has some allowance left. When there is allowance again, the waiting writes together might
 not fit on the disk. So the leader releases them in *portions* of about 1 MB, oldest first.
 
-Pacing only delays writes. A portion is released at least every `WAIT_MAX_MS`, and no write is held for longer
+Pacing only delays writes. A portion is released at least every `WAIT_MAX_MS`, and no write waits for longer
 than `QUEUED_MAX_MS`. So if a snapshot is stuck, or the data really grows, writes are still rejected with
 MISCONF in the end.
 """
@@ -29,7 +29,7 @@ from ironkv.replication.writes.batch import Batch
 from ironkv.replication.writes.proposals import Proposals
 
 WAIT_MAX_MS: Final = 800.0
-"""Longest time for which the leader holds back all writes."""
+"""Longest time for which the leader delays all writes."""
 PORTION_BYTES: Final = 1 << 20
 """Bytes of waiting writes that are released together, rounded up to whole batches."""
 QUEUED_MAX_MS: Final = 5_000.0
@@ -65,8 +65,8 @@ class WritePacing:
         self._reports: dict[str, _DiskAllowance] = {}
         self._reported = 0, UNPACED
         """Applied index and allowance of this node's last report."""
-        self._held_from_ms: float | None = None
-        """Monotonic time since which all writes are held back, or None."""
+        self._paced_from_ms: float | None = None
+        """Monotonic time since which pacing has delayed all writes, or None."""
         self._first_unreleased: Batch | None = None
         """First batch after the released ones, until those are all proposed."""
         channel.on([messages.DISK_ALLOWANCE], self._on_report)
@@ -81,15 +81,15 @@ class WritePacing:
             self._first_unreleased = None
         is_limited = self._persistence.disk.may_pace or self._reports
         if (is_limited or proposals.in_flight.bytes > CHECK_BYTES) and self._is_used_up(proposals):
-            if self._held_from_ms is None:
-                self._held_from_ms = now_ms
-            queued_ms = now_ms - _mark_as_held(proposals, now_ms)
-            if queued_ms < QUEUED_MAX_MS and now_ms - self._held_from_ms < WAIT_MAX_MS:
+            if self._paced_from_ms is None:
+                self._paced_from_ms = now_ms
+            queued_ms = now_ms - _mark_as_paced(proposals, now_ms)
+            if queued_ms < QUEUED_MAX_MS and now_ms - self._paced_from_ms < WAIT_MAX_MS:
                 return True
-        if self._held_from_ms is not None:
+        if self._paced_from_ms is not None:
             # The limit matters if this node has lost the leadership in between.
-            proposals.stats.waited_s["write_pacing"] += min(now_ms - self._held_from_ms, WAIT_MAX_MS) / 1000
-            self._held_from_ms = None
+            proposals.stats.waited_s["write_pacing"] += min(now_ms - self._paced_from_ms, WAIT_MAX_MS) / 1000
+            self._paced_from_ms = None
             proposals.close_batch()
             self._first_unreleased = _behind_first_portion(proposals)
         return False
@@ -146,13 +146,13 @@ class WritePacing:
             self._reports[peer] = _DiskAllowance(until_bytes, self._cron.now_s + VALID_S)
 
 
-def _mark_as_held(proposals: Proposals, now_ms: float) -> float:
-    """Record that the waiting batches are held back, and return the earliest time at which one was."""
+def _mark_as_paced(proposals: Proposals, now_ms: float) -> float:
+    """Record that pacing delays the waiting batches, and return the earliest time at which it began to."""
     earliest_ms = now_ms
     for batch in (*proposals.closed, proposals.open_batch):
         if batch.items:
-            batch.held_from_ms = min(batch.held_from_ms, now_ms)
-            earliest_ms = min(earliest_ms, batch.held_from_ms)
+            batch.paced_from_ms = min(batch.paced_from_ms, now_ms)
+            earliest_ms = min(earliest_ms, batch.paced_from_ms)
     return earliest_ms
 
 

@@ -325,7 +325,7 @@ class NeedsState(Item):
 
     @abstractmethod
     def prepare_in_thread(self, draft: Draft, database: int, done: Callable[[Outcome], None]) -> None:
-        """Run the request in a thread, under `Group.hold_state`. Then call `done` on the event loop."""
+        """Run the request in a thread, under `Group.pin_state`. Then call `done` on the event loop."""
 
 
 class DraftRead(NeedsState):

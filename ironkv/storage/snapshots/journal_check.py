@@ -28,8 +28,8 @@ def find_mismatch(journal: Journal, snapshots: SnapshotStore) -> str | None:
             f"entry {newest.index} when this node took its newest snapshot. The journal must be an older "
             "copy, so later votes and entries are lost"
         )
-    held = journal.first_index <= newest.index + 1 and journal.commit >= newest.index
-    if held and journal.term(newest.index) != newest.term:
+    is_in_journal = journal.first_index <= newest.index + 1 and journal.commit >= newest.index
+    if is_in_journal and journal.term(newest.index) != newest.term:
         return (
             f"entry {newest.index} has term {journal.term(newest.index)} in the journal {journal.path}, but "
             f"term {newest.term} in the newest snapshot in {snapshots.path}: they belong to different "

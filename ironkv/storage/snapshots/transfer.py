@@ -178,11 +178,11 @@ class SnapshotSender:
         now = self._env.monotonic_ms()
         self._pinned = {index: each for index, each in self._pinned.items() if now - each[1] <= TIMEOUT_MS}
         for peer, offer in list(self._offered.items()):
-            if not (self._holds(offer.manifest) and offer.stays(now, wanted=peer in needs_snapshot)):
+            if not (self._can_send(offer.manifest) and offer.stays(now, wanted=peer in needs_snapshot)):
                 del self._offered[peer]
         newest = self._snapshots.newest
         for peer in needs_snapshot:
-            if newest is None or not self._holds(newest):
+            if newest is None or not self._can_send(newest):
                 break
             offer = self._offered.setdefault(peer, _SnapshotOffer(newest, now, now - OFFER_EVERY_MS))
             if now - offer.offered_at >= OFFER_EVERY_MS:
@@ -202,7 +202,7 @@ class SnapshotSender:
                 )
                 del self._offered[peer]
 
-    def _holds(self, manifest: Manifest) -> bool:
+    def _can_send(self, manifest: Manifest) -> bool:
         """Return whether the snapshot can still be sent: it has not been pruned or found to be corrupt."""
         return manifest in self._snapshots.manifests and self._snapshots.is_usable(manifest)
 
@@ -266,7 +266,7 @@ class SnapshotSender:
         manifest = offer.manifest
         offer.reading = None
         offer.answered = after
-        if self._offered.get(peer) is not offer or not self._holds(manifest):
+        if self._offered.get(peer) is not offer or not self._can_send(manifest):
             return  # the snapshot was pruned or found to be corrupt while it was being read
         if error is not None:
             raise fatal_error_for(

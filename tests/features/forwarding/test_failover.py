@@ -453,11 +453,11 @@ def test_lost_watch_fails_only_its_own_transaction(cluster: Cluster) -> None:
     node = cluster.nodes["node2"]
     client.ask("WATCH n")
     client.send("MULTI", "INCR n", "EXEC")
-    node.group.hold_state(lambda reason: None)
+    node.group.pin_state(lambda reason: None)
     cluster.settle()
     assert client.take() == [b"OK", b"QUEUED"]
     _kill(cluster)
-    node.group.hold_state(None)
+    node.group.pin_state(None)
     cluster.advance(2_000)
     assert client.take() == [[1]]
     assert client.ask("MULTI", "INCR n", "EXEC")[-1] == [2]

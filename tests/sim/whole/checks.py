@@ -285,7 +285,7 @@ class Checks:
                 )
         for other in self.cluster.computers.values():
             if other is not computer and other.core is not None and other.core.term < term:
-                holds = other.core.lease_holds(other.monotonic_ms())
+                holds = other.core.has_valid_lease(other.monotonic_ms())
                 must(not holds, f"{computer.name} is elected while the lease of {other.name} holds")
 
     # -- the committed log

@@ -164,7 +164,7 @@ def _split(cluster: Cluster, tcp: Tcp, leader: Computer, founder: Computer) -> N
         cluster.cuts.add(path)
         tcp.lose_all(path)
     world = cluster.world
-    while leader.core is not None and leader.core.lease_holds(leader.monotonic_ms()):
+    while leader.core is not None and leader.core.has_valid_lease(leader.monotonic_ms()):
         world.run_until(world.now + 5)
 
 

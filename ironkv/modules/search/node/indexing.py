@@ -196,7 +196,7 @@ class Indexing(Feature, Observer):
         times. It also pauses while a transaction runs in the script thread, because that transaction's
         queries read the indexes.
         """
-        return self.group.is_serving and self.group.abort_hold is None
+        return self.group.is_serving and self.group.abort_pin is None
 
     def _run_slice_soon(self, delay_s: float) -> None:
         self.group.scheduler.call_later(delay_s, self._run_slice)
