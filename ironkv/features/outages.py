@@ -32,7 +32,7 @@ class Outages(Feature):
         self.group.cron.every(0.0, self._follow_outage)
 
     def _follow_outage(self) -> None:
-        if self.group.leading and self._watch.holds_writes:
+        if self.group.leading and self._watch.writes_wait_for_commit:
             self.server.clients.close_gate(self._gate)
         else:
             self.server.clients.open_gate(self._gate)
@@ -55,7 +55,7 @@ class Outages(Feature):
 
     def waiting_clients(self) -> int:
         """Return the number of clients that wait because there is no leader, or it cannot commit."""
-        if self.group.loading or (self.group.leader() is not None and not self._watch.holds_writes):
+        if self.group.loading or (self.group.leader() is not None and not self._watch.writes_wait_for_commit):
             return 0
         return sum(map(self._is_waiting, self.server.clients.by_id.values()))
 

@@ -2972,14 +2972,14 @@ PLANTS: Final = (
     Plant(
         "outage: a leader that cannot commit logs the writes of its own clients",
         "features/outages.py",
-        "if self.group.leading and self._watch.holds_writes:",
+        "if self.group.leading and self._watch.writes_wait_for_commit:",
         "if False:",
         HELD_WRITES,
     ),
     Plant(
         "outage: the followers do not learn that the leader cannot commit",
         "replication/leadership/leader_watch.py",
-        "if self.holds_writes or has_held_writes:",
+        "if self.writes_wait_for_commit or writes_have_waited:",
         "if False:",
         HELD_WRITES,
     ),

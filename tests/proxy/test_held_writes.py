@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.request_rules.outage import FAILOVER_S, HOLD_S
+from ironkv.request_rules.outage import FAILOVER_S, SLOW_COMMIT_S
 from tests.node.virtual import Maker
 from tests.proxy.test_outages import LONG_MS, SCRIPT, Outage, outage  # noqa: F401
 from tests.proxy.virtual import VirtualProxy
@@ -17,7 +17,7 @@ from tests.proxy.virtual import VirtualProxy
 
 pytestmark = pytest.mark.extended
 
-HELD_MS = 1000 * HOLD_S + 300
+HELD_MS = 1000 * SLOW_COMMIT_S + 300
 OUTAGE_MS = 1000 * FAILOVER_S + 300
 
 

@@ -139,7 +139,7 @@ def test_retries_leave_no_copies_while_the_majority_needs_a_snapshot(make_cluste
             assert site.codes("INCR n", ms=500) == [DOWN]
         site.worker.send("INCR n")
         assert persistence._receiving.active
-        assert leader.group.leader_watch.holds_writes
+        assert leader.group.leader_watch.writes_wait_for_commit
     cluster.advance(10_000)
     assert site.worker.take() == [1]
 
@@ -193,7 +193,7 @@ def cannot_commit(stage: Stage, shard: Shard, ms: float) -> None:
     shard.client().send("FUNCTION FLUSH" if shard is stage.first else "SET {a}first 1")
     stage.shards.passes = lambda envelope, to: True
     stage.shards.advance(ms)
-    assert shard.leader().group.leader_watch.holds_writes
+    assert shard.leader().group.leader_watch.writes_wait_for_commit
     assert stage.first.sharding.map.moves
 
 

@@ -39,7 +39,8 @@ class Timeouts(Feature):
         clients = self.server.clients.by_id.values()
         settings = self.settings
         if settings.server.timeout:
-            if self.group.leader_watch.holds_writes:  # a proxy's link is silent while the proxy holds a write
+            # A proxy's link is silent while the proxy holds a write.
+            if self.group.leader_watch.writes_wait_for_commit:
                 for client in filter(is_routed, clients):
                     client.last_active = self.group.cron.now_s
             is_shard = self.keyspace.slot_ownership is not None

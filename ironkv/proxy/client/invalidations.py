@@ -53,8 +53,8 @@ class Invalidations(ClientPart):
     def invalidate(self) -> None:
         if self._state.proto == 3 or self._subscriptions.is_for_invalidations:
             wire = replies.invalidate_all(self._state.proto)
-            if self._subscriptions.must_hold_invalidations:
-                self._subscriptions.hold(wire)
+            if self._subscriptions.must_defer_invalidations:
+                self._subscriptions.defer(wire)
                 return
             self._socket.push(wire)
             wave = self._client.wave

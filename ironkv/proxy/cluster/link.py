@@ -24,7 +24,7 @@ from ironkv.system.failures import FailureLog, reason_of
 from ironkv.system.hangup import reset_on_close
 from ironkv.system.keepalive import send_probes, unacknowledged_s
 
-HOLD_MAX: Final = 1 << 20
+BUFFERED_MAX: Final = 1 << 20
 """Bytes of an incomplete reply from which it is passed on in parts, instead of being collected in memory."""
 COUNTED_MAX: Final = 64 << 10
 """Maximum bytes of a chunk that is offered to `LinkOwner.take_chunk`. Larger ones seldom end with a reply."""
@@ -332,7 +332,7 @@ class NodeLink(asyncio.Protocol):
     def _begins_parts(self) -> bool:
         """Return whether to pass on the incomplete reply in parts. The proxy reads some kinds only whole."""
         splitter = self._splitter
-        if splitter.buffered_bytes < HOLD_MAX or self._asked:
+        if splitter.buffered_bytes < BUFFERED_MAX or self._asked:
             return False
         if splitter.first_byte in b">-+":  # a push, an error or a status
             return False

@@ -74,11 +74,11 @@ class LeaderWatch:
         Before the first commit of the term, the time without a leader counts, too. Otherwise each election
         would end an outage for three seconds, although no write has been served.
         """
-        has_held_writes = self.holds_writes
+        writes_have_waited = self.writes_wait_for_commit
         if awaits_first_commit:
             wait_s = self._outage.unserved_s(self.now_s)
         self._outage.note_commit_wait(wait_s, self.now_s)
-        if self.holds_writes or has_held_writes:
+        if self.writes_wait_for_commit or writes_have_waited:
             term, _ = self._known()
             self._tell_peers([messages.COMMIT_WAIT, term, self.commit_wait_ms])
 
@@ -116,9 +116,9 @@ class LeaderWatch:
         return int(1000 * self._outage.commit_wait_s)
 
     @property
-    def holds_writes(self) -> bool:
+    def writes_wait_for_commit(self) -> bool:
         """Whether new writes must neither be logged nor forwarded, so that they can still be dropped."""
-        return self._outage.holds_writes
+        return self._outage.writes_wait_for_commit
 
     @property
     def is_outage(self) -> bool:

@@ -103,7 +103,7 @@ def hanging_disks(cluster: Cluster, leader: Computer, chance: Random) -> None:
         outages.hang(cluster, hang_ms, spared=spared)
         cluster.order(leader, [[b"DEL", b"last"], [b"INCR", b"first in the log"]])
         for client in clients:
-            world.after(chance.uniform(0, 2_000 * outage.HOLD_S), client.attempt)
+            world.after(chance.uniform(0, 2_000 * outage.SLOW_COMMIT_S), client.attempt)
         world.run_until(ends_at - 1_000)
         must(site is None or site.reply.startswith(b"-"), "the fail-fast port lets a write wait in an outage")
         world.run_until(ends_at + 2 * TIMEOUT_MS)

@@ -13,7 +13,7 @@ from ironkv.modules.migration.client.sentinels import SentinelView
 from ironkv.modules.migration.proxy.route import Destination, Route
 from ironkv.modules.migration.state.switch import RelayState
 from ironkv.proxy.client.client_socket import INPUT_MAX
-from ironkv.proxy.cluster.link import HOLD_MAX, NodeAddress, NodeLink
+from ironkv.proxy.cluster.link import BUFFERED_MAX, NodeAddress, NodeLink
 from ironkv.request_rules.buffer_limits import SubscriberLimit
 from ironkv.system import clock
 from tests.modules.migration.proxy.virtual import ModelSource, VirtualRelay, follow, has_switched
@@ -311,7 +311,7 @@ def test_replies_are_delivered_before_the_move(
     client = proxy.client()
     client.end.pause_reading()
     client.send("BIG 40", "RPUSH k last")
-    assert proxy.proxy.memory < 2 * HOLD_MAX
+    assert proxy.proxy.memory < 2 * BUFFERED_MAX
     switch(cluster)
     cluster.advance(1_000)
     if obstacle == "frozen proxy":
