@@ -4544,14 +4544,14 @@ PLANTS: Final = (
     Plant(
         "V2: each change sends all users and libraries",
         "modules/shards/node/distribution.py",
-        "            self._wanted[envelope.shard] = envelope.node, holdings\n",
+        "            self._wanted[envelope.shard] = envelope.node, digests\n",
         "            self._wanted[envelope.shard] = envelope.node, None\n",
         (SHARDS, *DISTRIBUTION),
     ),
     Plant(
         "V2: the shared state is encoded again for each shard",
         "modules/shards/node/distribution.py",
-        "            if self._image is None or self._image[0] != holdings:\n",
+        "            if self._image is None or self._image[0] != digests:\n",
         "            if True:\n",
         DISTRIBUTION,
     ),
@@ -4737,7 +4737,7 @@ PLANTS: Final = (
         "modules/shards/node/gate.py",
         "            key = args[1]\n",
         "            key = args[1]\n"
-        "            if self._held is not None:\n"
+        "            if self._frozen_move is not None:\n"
         "                return SLOT_IS_MOVING if self._refuses else None\n",
         (SHARDS,),
     ),

@@ -14,7 +14,7 @@ from ironkv.system.units import duration, size
 if TYPE_CHECKING:
     pass
 
-HELD_S: Final = 3
+FROZEN_S: Final = 3
 """Seconds of a hand-over after which its requests are refused."""
 MAP_LAG_S: Final = 5
 """Seconds within which every shard should have recorded a new map."""
@@ -133,11 +133,11 @@ def _moves(cluster: AllShards) -> Iterator[Finding]:
         node = leader_of(nodes) or max(
             nodes, key=lambda each: each.number("shard_held_seconds"), default=None
         )
-        if node is not None and (held_s := node.number("shard_held_seconds")) >= HELD_S:
+        if node is not None and (frozen_s := node.number("shard_held_seconds")) >= FROZEN_S:
             yield trouble(
                 "moves",
                 f"{node.number('shard_slots_held'):,} slots of {name} have been frozen for "
-                f"{duration(held_s)} by a slot move, and requests for them wait or get TRYAGAIN. The move "
+                f"{duration(frozen_s)} by a slot move, and requests for them wait or get TRYAGAIN. The move "
                 "completes once the source, the target and the first shard all have a leader. If the target "
                 "stays down, run `ironkv shards cancel`",
             )

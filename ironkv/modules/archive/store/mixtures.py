@@ -62,15 +62,15 @@ def _end(link: Link) -> Point:
 def _sides_of(snapshot: Snapshot, found: list[set[Link]]) -> list[int]:
     """Return the positions in `found` of the sides that a snapshot belongs to, or [] if that is unclear."""
     point = snapshot.point
-    holders: dict[int, Segment] = {}
+    covering_by_side: dict[int, Segment] = {}
     for number, side in enumerate(found):
         segments = sorted(each for each in side if isinstance(each, Segment))
         is_after = all(each.end.precedes(point) for each in segments if each.end.entry <= point.entry)
         # A segment that begins just after the snapshot counts, because retention deletes those before it.
-        holder = next((each for each in segments if each.first - 1 <= point.entry <= each.end.entry), None)
-        if is_after and holder is not None and point.precedes(holder.end):
-            holders[number] = holder
-    return [*holders] if len({*holders.values()}) == 1 else []
+        covering = next((each for each in segments if each.first - 1 <= point.entry <= each.end.entry), None)
+        if is_after and covering is not None and point.precedes(covering.end):
+            covering_by_side[number] = covering
+    return [*covering_by_side] if len({*covering_by_side.values()}) == 1 else []
 
 
 class _Folder:

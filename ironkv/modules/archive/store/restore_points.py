@@ -143,5 +143,5 @@ def _is_newest(copy: SlotCopy, excerpts: Mapping[str, LogExcerpt]) -> bool:
     # slots may then have moved away and back.
     later = theirs.last_move - known.last_move
     is_last_ended = later == sum(each.id > known.last_move for each in theirs.moves)
-    holder = theirs.by_name.get(copy.shard)
-    return is_last_ended and holder is not None and not copy.slots & ~bits_of(holder.slots)
+    source_shard = theirs.by_name.get(copy.shard)
+    return is_last_ended and source_shard is not None and not copy.slots & ~bits_of(source_shard.slots)

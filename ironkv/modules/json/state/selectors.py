@@ -285,7 +285,7 @@ class PathFilter(Struct, frozen=True):
 
     def select(self, place: Place, run: PathRun) -> Iterator[Place]:
         for member, value in _members(place[0]):
-            if self.condition.holds(value, run):
+            if self.condition.is_true_for(value, run):
                 yield value, place, member
 
 
@@ -311,7 +311,7 @@ class FilterOperand(Struct, frozen=True):
 
 
 class FilterCondition(Protocol):
-    def holds(self, tested: Decoded, run: PathRun) -> bool: ...
+    def is_true_for(self, tested: Decoded, run: PathRun) -> bool: ...
 
 
 class Existence(Struct, frozen=True):
@@ -319,7 +319,7 @@ class Existence(Struct, frozen=True):
 
     operand: FilterOperand
 
-    def holds(self, tested: Decoded, run: PathRun) -> bool:
+    def is_true_for(self, tested: Decoded, run: PathRun) -> bool:
         run.effort.spend(2 * STEP_NS)
         return next(iter(self.operand.values(tested, run)), _MISSING) is not _MISSING
 
@@ -339,7 +339,7 @@ class FilterComparison(Struct, frozen=True):
     relation: str
     right: FilterOperand
 
-    def holds(self, tested: Decoded, run: PathRun) -> bool:
+    def is_true_for(self, tested: Decoded, run: PathRun) -> bool:
         run.effort.spend(3 * STEP_NS)
         # `!=` is the negation of `==`, so it also holds if an operand has no value.
         is_negated = self.relation == "!="
@@ -367,11 +367,11 @@ class Alternatives(Struct, frozen=True):
 
     groups: tuple[tuple[FilterCondition, ...], ...]
 
-    def holds(self, tested: Decoded, run: PathRun) -> bool:
+    def is_true_for(self, tested: Decoded, run: PathRun) -> bool:
         for group in self.groups:
             run.effort.spend(STEP_NS)
             for condition in group:
-                if not condition.holds(tested, run):
+                if not condition.is_true_for(tested, run):
                     break
             else:
                 return True

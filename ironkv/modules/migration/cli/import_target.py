@@ -209,8 +209,8 @@ class Import:
         replies = run_batch(self._cluster, self._db, questions)
         others = [
             each
-            for each, held, deadline in zip(batch, replies[::2], replies[1::2], strict=True)
-            if not _is_same(each[0], held, deadline)
+            for each, dumped, deadline in zip(batch, replies[::2], replies[1::2], strict=True)
+            if not _is_same(each[0], dumped, deadline)
         ]
         self.there_already += len(batch) - len(others)
         self._compares_first = 2 * len(others) < len(batch)
@@ -225,10 +225,10 @@ class Import:
         """
         attempts = CommandAttempts()
         while True:
-            held, deadline, there = run_batch(
+            dumped, deadline, there = run_batch(
                 self._cluster, item.db, [[name, item.key] for name in (b"DUMP", b"PEXPIRETIME", b"EXISTS")]
             )
-            if _is_same(item, held, deadline):
+            if _is_same(item, dumped, deadline):
                 self.there_already += 1
                 return
             if there and not self._replace:
@@ -314,14 +314,14 @@ def temporary_name(key: bytes) -> bytes:
     return b"%b{%b}%b" % (TEMPORARY, tag, key)
 
 
-def _is_same(item: file.RdbKey, held: object, deadline: object) -> bool:
+def _is_same(item: file.RdbKey, dumped: object, deadline: object) -> bool:
     """Return whether a key's DUMP and PEXPIRETIME show the value and the deadline of the file."""
-    if not isinstance(held, bytes) or deadline != (-1 if item.deadline_ms is None else item.deadline_ms):
+    if not isinstance(dumped, bytes) or deadline != (-1 if item.deadline_ms is None else item.deadline_ms):
         return False
-    if held == payload.dump(item.value):
+    if dumped == payload.dump(item.value):
         return True
     try:
-        value = payload.load(held)
+        value = payload.load(dumped)
     except Corrupt:
         return False
     value_type = type_of(value)

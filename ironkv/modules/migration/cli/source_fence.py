@@ -121,7 +121,7 @@ class SourceFence:
         self.delay()
         self._counters = _write_counters(self.source)
 
-    def has_held(self) -> bool:
+    def is_unbroken(self) -> bool:
         """Return False if the source may have accepted a write since `secure`. This renews its pause."""
         self.delay()
         counters = _write_counters(self.source)
@@ -185,7 +185,7 @@ def raised(fences: Sequence[SourceFence], catch_up: Callable[[], None] = lambda:
         for fence in fences:
             fence.secure()
         catch_up()
-        if not all(fence.has_held() for fence in fences):
+        if not all(fence.is_unbroken() for fence in fences):
             raise OSError(
                 "the source may have accepted writes during the switch, so the switch was cancelled. Try "
                 "again"
@@ -204,7 +204,7 @@ def confirm(fences: Sequence[SourceFence]) -> None:
     """Raise Refused if a source may have accepted a write between `raised` and the end of the switch."""
     for fence in fences:
         try:
-            if fence.has_held():
+            if fence.is_unbroken():
                 continue
             why = "the source's INFO shows a write or a save during the switch"
         except (OSError, ErrorReply, InvalidReply) as error:

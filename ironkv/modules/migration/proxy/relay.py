@@ -188,7 +188,7 @@ class Relay(Frontend, LinkOwner):
     # -- for the operator
 
     @property
-    def _is_holding(self) -> bool:
+    def _waits_for_lease(self) -> bool:
         route = self._route
         may_relay = route.destination in (Destination.UNKNOWN, Destination.SOURCE)
         return may_relay and self._proxy.network.now() >= route.expires_at
@@ -221,7 +221,7 @@ class Relay(Frontend, LinkOwner):
             return logging.ERROR, f"refusing new clients: {route.source_problem}"
         if route.state is RelayState.SWITCHING:
             return logging.INFO, "holding requests while the migration switches to the cluster"
-        if self._is_holding or route.primary is None:
+        if self._waits_for_lease or route.primary is None:
             level = logging.WARNING if route.state or self._error else logging.INFO
             return (
                 level,
@@ -252,7 +252,7 @@ class Relay(Frontend, LinkOwner):
         yield (
             "relay_holding",
             "1 while requests wait because no leader confirms that relaying may continue.",
-            self._is_holding,
+            self._waits_for_lease,
         )
         relayed = sum(isinstance(client, RelayedClient) for client in self._proxy.clients)
         yield (

@@ -108,7 +108,7 @@ class RelayedClient:
         elif route.destination is Destination.SOURCE and route.primary is not None:
             self._link = RelayLink(self._context.links, route.primary, socket, self._state, self._queue)
         else:
-            self._hold()
+            self._wait_for_route()
 
     def _send(self, link: RelayLink) -> None:
         """Send the next request group if the lease allows it. Close the connection after the last one."""
@@ -133,9 +133,9 @@ class RelayedClient:
             link.send_group(self._context.scripts)
         else:
             self._context.hurry()
-            self._hold()
+            self._wait_for_route()
 
-    def _hold(self) -> None:
+    def _wait_for_route(self) -> None:
         """Let the requests wait, unless their client has given up, and may have sent them again elsewhere."""
         self.wait_for_tick()
         if not self.socket.is_half_closed:

@@ -5,7 +5,7 @@ Encoding limits are settings such as `hash-max-listpack-entries`. Each shard's h
 its shared state. While that differs from the first shard's digest, the two leaders repeat this *round*:
 
     first → other   Compare: asks what the other shard has
-    other → first   Holdings: a digest of its users, and a digest of each of its libraries
+    other → first   SharedDigests: a digest of its users, and a digest of each of its libraries
     first → other   SharedUpdate: the users if they differ, else about `PIECE_BYTES` of missing libraries
 
 The users are sent first and separately, so that revoking a password never waits for a large library.
@@ -24,7 +24,7 @@ from ironkv.message_pack import UnpackError
 from ironkv.modules.shards.machine.effects import SharedUpdate
 from ironkv.modules.shards.machine.shared_state import SharedState
 from ironkv.modules.shards.node.directory import Directory
-from ironkv.modules.shards.node.messages import Compare, Envelope, Heartbeat, Holdings
+from ironkv.modules.shards.node.messages import Compare, Envelope, Heartbeat, SharedDigests
 from ironkv.modules.shards.node.own_log import OwnLog
 from ironkv.modules.shards.state.shard_map import ShardMember
 from ironkv.server.admission import Admission, Need
@@ -84,13 +84,13 @@ class Distribution:
         self._since_index = 0
         """Applied index at which this leader first saw that state."""
         self._rounds: dict[str, _SyncRound] = {}
-        self._wanted: dict[str, tuple[ShardMember, Holdings]] = {}
-        """Leader and holdings of each shard that waits for an update."""
-        self._image: tuple[Holdings, bytes] | None = None
-        """The last encoded update, with the holdings that it was made for. Most shards need the same one."""
+        self._wanted: dict[str, tuple[ShardMember, SharedDigests]] = {}
+        """Leader and digests of each shard that waits for an update."""
+        self._image: tuple[SharedDigests, bytes] | None = None
+        """The last encoded update, with the digests that it was made for. Most shards need the same one."""
         self._sent_until_ms = 0.0
         """Monotonic time until which the bytes sent so far use up the budget `BYTES_PER_MS`."""
-        directory.on(Holdings, self._on_holdings)
+        directory.on(SharedDigests, self._on_digests)
         directory.on(Compare, self._on_compare)
         directory.on(SharedUpdate, self._on_update)
 
@@ -154,8 +154,8 @@ class Distribution:
             self._begin(name, now)
         while self._wanted and self._sent_until_ms <= now:
             name = next(iter(self._wanted))
-            leader, holdings = self._wanted.pop(name)
-            self._send_update(name, leader, holdings, now)
+            leader, digests = self._wanted.pop(name)
+            self._send_update(name, leader, digests, now)
         if not (lagging or self._wanted):
             self._image = None
             self.obstacle = ""
@@ -174,15 +174,15 @@ class Distribution:
         self._rounds[name] = _SyncRound(cause, now + RESEND_MS)
         self._directory.send([leader], Compare())
 
-    def _on_holdings(self, envelope: Envelope, holdings: Holdings) -> None:
+    def _on_digests(self, envelope: Envelope, digests: SharedDigests) -> None:
         if envelope.shard in self._rounds:
-            self._wanted[envelope.shard] = envelope.node, holdings
+            self._wanted[envelope.shard] = envelope.node, digests
             self._own.wake()
 
-    def _send_update(self, name: str, leader: ShardMember, holdings: Holdings, now: float) -> None:
+    def _send_update(self, name: str, leader: ShardMember, digests: SharedDigests, now: float) -> None:
         try:
-            if self._image is None or self._image[0] != holdings:
-                self._image = holdings, self._encode(holdings)
+            if self._image is None or self._image[0] != digests:
+                self._image = digests, self._encode(digests)
             image = self._image[1]
             self._directory.send([leader], SharedUpdate(self._group.machine.applied, image))
         except (_Obstacle, MemoryError) as error:
@@ -192,16 +192,16 @@ class Distribution:
         again_ms = now + RESEND_MS + len(image) / RESEND_BYTES_PER_MS
         self._rounds[name] = self._rounds[name]._replace(again_ms=again_ms)
 
-    def _encode(self, holdings: Holdings) -> bytes:
-        """Return the image of the next update for a shard with these holdings. Raises _Obstacle."""
+    def _encode(self, digests: SharedDigests) -> bytes:
+        """Return the image of the next update for a shard with these digests. Raises _Obstacle."""
         state = self._own.shared
-        with_users = holdings.users != state.users_digest
+        with_users = digests.users != state.users_digest
         size = sum(user.size for user in state.users) if with_users else 0
         names = set()
         if not with_users:
-            held = set(holdings.libraries)
+            present = set(digests.libraries)
             for library, digest in zip(state.libraries, state.library_digests, strict=True):
-                if digest not in held and size < PIECE_BYTES:
+                if digest not in present and size < PIECE_BYTES:
                     names.add(library.name)
                     size += library.size
         self._check_room(size + len(state.further))
@@ -221,7 +221,7 @@ class Distribution:
     def _on_compare(self, envelope: Envelope, compare: Compare) -> None:
         if self._own.leads:
             state = self._own.shared
-            self._directory.send([envelope.node], Holdings(state.users_digest, state.library_digests))
+            self._directory.send([envelope.node], SharedDigests(state.users_digest, state.library_digests))
 
     def _on_update(self, envelope: Envelope, share: SharedUpdate) -> None:
         own = self._own

@@ -88,7 +88,7 @@ RETRY_MAX_MS: Final = 60_000.0
 REFUSED_MAX_MS: Final = 1_000.0
 """Time for which the target may refuse a part of frozen slots before the attempt fails.
 
-This is well below `gate.HOLD_MS`, so that the slots thaw before the waiting clients get TRYAGAIN.
+This is well below `gate.FROZEN_WAIT_MS`, so that the slots thaw before the waiting clients get TRYAGAIN.
 """
 MORE_ROOM: Final = 1.25
 """Factor by which the target's free memory must grow to justify a new attempt regardless of the estimate."""
@@ -299,7 +299,7 @@ class Export(Observer):
         log.warning("slot move %d failed, and will be retried: %s", transfer.move.id, reason)
         self._own.wake()
 
-    def _is_held_back(self, transfer: _SlotTransfer) -> bool:
+    def _waits_after_setback(self, transfer: _SlotTransfer) -> bool:
         """Return whether to wait before copying keys, because the last attempt failed and this one would too.
 
         Without this check, keys that do not fit would fill the target's memory, be discarded, and be sent
@@ -358,7 +358,7 @@ class Export(Observer):
         leader = self._directory.leader(self._own.sharding.map.by_name[transfer.move.target])
         if not transfer.is_confirmed:
             self._await_ack(transfer, leader)
-        elif self._is_held_back(transfer):
+        elif self._waits_after_setback(transfer):
             self._probe(transfer, leader)
         elif self._own.sharding.is_frozen or not self._is_nearly_done(transfer):
             self._copy_next(transfer, leader)

@@ -38,7 +38,7 @@ from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.slot_ranges import bits_of, table_of
 from ironkv.state.slots import BRACE, SLOTS, slot_of
 
-HOLD_MS: Final = 3_000.0
+FROZEN_WAIT_MS: Final = 3_000.0
 """Time for which requests wait for the end of a hand-over, while none of its shards is committing a step.
 
 After that they get TRYAGAIN. The slots stay frozen, because the target may already own them.
@@ -65,14 +65,14 @@ class SlotGate(Gate):
         self._sharding: Sharding
         self.open = b""
         """One byte for each slot: 1 if requests for the slot may pass."""
-        self._held: Move | None = None
+        self._frozen_move: Move | None = None
         """The move whose slots are being handed over. Requests for these slots wait."""
-        self._held_ms = 0.0
-        """Monotonic time at which `_held` last changed."""
+        self._frozen_at_ms = 0.0
+        """Monotonic time at which `_frozen_move` last changed."""
         self._advanced_ms = 0.0
         """Monotonic time at which the hand-over began, or at which one of its shards was last committing."""
         self._refuses = False
-        """Whether the hand-over has made no progress for `HOLD_MS`."""
+        """Whether the hand-over has made no progress for `FROZEN_WAIT_MS`."""
         self._stopped: NotAvailable | None = None
         """The error for all clients once this node has stopped serving (see `histories`)."""
 
@@ -80,7 +80,7 @@ class SlotGate(Gate):
         """Refuse all further requests that use the data or the map."""
         self._stopped = NotAvailable(f"CLUSTERDOWN this node has stopped serving: {reason}")
         self.open = bytes(SLOTS)
-        self._held = None
+        self._frozen_move = None
         self._clients.release(self)
 
     def renew(self, sharding: Sharding, freezing: Move | None) -> None:
@@ -92,25 +92,25 @@ class SlotGate(Gate):
         """
         if self._stopped is not None:
             return
-        held = None
+        frozen_move = None
         if sharding.is_undecided or (freezing is not None and freezing == sharding.move):
-            held = sharding.move
+            frozen_move = sharding.move
         self._sharding = sharding
         self.open = sharding.served
-        if held is not None:
-            self.open = table_of(sharding.owned_bits & ~bits_of(held.slots))
-        if held != self._held:
-            self._held = held
+        if frozen_move is not None:
+            self.open = table_of(sharding.owned_bits & ~bits_of(frozen_move.slots))
+        if frozen_move != self._frozen_move:
+            self._frozen_move = frozen_move
             self._refuses = False
-            self._held_ms = self._advanced_ms = self._clients.group.scheduler.monotonic_ms()
+            self._frozen_at_ms = self._advanced_ms = self._clients.group.scheduler.monotonic_ms()
             self._clients.release(self)
 
     @property
-    def held_s(self) -> float:
+    def frozen_s(self) -> float:
         """Seconds for which the current hand-over has lasted; 0 if there is none."""
-        if self._held is None:
+        if self._frozen_move is None:
             return 0.0
-        return (self._clients.group.scheduler.monotonic_ms() - self._held_ms) / 1000
+        return (self._clients.group.scheduler.monotonic_ms() - self._frozen_at_ms) / 1000
 
     @property
     def _awaits_slots(self) -> bool:
@@ -121,17 +121,21 @@ class SlotGate(Gate):
         Other nodes may already name this shard as the owner, while SCAN here still skips the new slots. If
         the client saw the old epoch then, it would consider the new slots scanned, and miss their keys.
         """
-        return self._held is not None and self._held.target == self._sharding.name and not self._refuses
+        return (
+            self._frozen_move is not None
+            and self._frozen_move.target == self._sharding.name
+            and not self._refuses
+        )
 
     def poll(self) -> None:
         """Answer the waiting requests with TRYAGAIN if the hand-over is stuck."""
-        if self._held is None or self._refuses:
+        if self._frozen_move is None or self._refuses:
             return
         now = self._clients.group.scheduler.monotonic_ms()
-        names = self._held.source, self._held.target, self._sharding.map.shards[0].name
+        names = self._frozen_move.source, self._frozen_move.target, self._sharding.map.shards[0].name
         if any(map(self._directory.is_committing, names)):
             self._advanced_ms = now
-        elif now - self._advanced_ms >= HOLD_MS:
+        elif now - self._advanced_ms >= FROZEN_WAIT_MS:
             self._refuses = True
             self._clients.release(self)
 
@@ -196,7 +200,9 @@ class SlotGate(Gate):
         slot = next((each for each in slots if not self.open[each]), None)
         if slot is None:
             return command
-        if self._held is not None and any(first <= slot <= last for first, last in self._held.slots):
+        if self._frozen_move is not None and any(
+            first <= slot <= last for first, last in self._frozen_move.slots
+        ):
             return SLOT_IS_MOVING if self._refuses else None
         leader = self._directory.leader(self._sharding.map.owners[slot])
         if leader is None:
@@ -234,7 +240,7 @@ class SlotGate(Gate):
         assert attached is not None
         if attached.map_label != self._sharding.map.label:
             return OTHER_MAP
-        if self._held is not None:
+        if self._frozen_move is not None:
             return SLOT_IS_MOVING if self._refuses else None
         return command
 

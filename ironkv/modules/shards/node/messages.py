@@ -209,10 +209,10 @@ class SharedResponse(Struct, tag=17, array_like=True):
 
 
 class Compare(Struct, tag=30, array_like=True):
-    """The first shard's request for a shard's `Holdings`."""
+    """The first shard's request for a shard's `SharedDigests`."""
 
 
-class Holdings(Struct, tag=31, array_like=True):
+class SharedDigests(Struct, tag=31, array_like=True):
     """Digests of a shard's users and of each of its libraries. They show the first shard what is missing."""
 
     users: bytes
@@ -243,7 +243,7 @@ Body: TypeAlias = (
     | SharedRequest
     | SharedResponse
     | Compare
-    | Holdings
+    | SharedDigests
     | Objection
     | FactsRequest
     | FactsReply

@@ -233,7 +233,7 @@ class SharedCommands:
 
 
 class _Unsent(NamedTuple):
-    """A reply that is held back until the other shards have the change, or until `until_ms`."""
+    """A reply that is deferred until the other shards have the change, or until `until_ms`."""
 
     send: Callable[[], None]
     until_ms: float
@@ -258,8 +258,8 @@ class FirstShardCommands:
         self._scheduler = server.group.scheduler
         self._unsent: list[_Unsent] = []
         self._running: list[Client] = []
-        """Clients of proxies whose command has not been answered yet. Their output is held."""
-        self._held: set[Client] = set()
+        """Clients of proxies whose command has not been answered yet. Their output is deferred."""
+        self._deferred_clients: set[Client] = set()
         """These clients, and those whose reply is in `_unsent`."""
         self._loaded: set[tuple[str, bytes]] = set()
         """(Shard name, library text) of each library that a shard's clients have loaded under this leader."""
@@ -274,48 +274,48 @@ class FirstShardCommands:
         write of an internal client would be missing from that record, and the proxy would send it a second
         time. As for other clients, the reply is delayed until the other shards have the change.
         """
-        if client.pending or self._is_holding(client) or not here(client, command, args):
+        if client.pending or self._waits_for_previous_reply(client) or not here(client, command, args):
             return False
         if command.changes_users:  # `after_spreading` delays that reply
             return True
         client.pause_reading(REPLY_DEFERRED)
-        self._held.add(client)
+        self._deferred_clients.add(client)
         self._running.append(client)
         self._own.wake()
         return True
 
     def after_spreading(self, future: ReplyFuture) -> ReplyFuture:
         """Return a future for the reply to a change of users, which waits for the other shards."""
-        held = ReplyFuture()
-        held.waits = False
+        deferred = ReplyFuture()
+        deferred.waits = False
 
         def on_reply(reply: Reply) -> None:
             if isinstance(reply, Exception) or self._own.is_closed:
-                held.resolve(reply)
+                deferred.resolve(reply)
             else:
-                self._hold(partial(send, reply, self._server.group.machine.applied))
+                self._defer(partial(send, reply, self._server.group.machine.applied))
 
         def send(reply: Reply, index: int) -> None:
             names = [] if self._own.is_closed else self._distribution.unreached(index)
-            held.resolve(CommandError(PARTIAL.format(", ".join(names))) if names else reply)
+            deferred.resolve(CommandError(PARTIAL.format(", ".join(names))) if names else reply)
 
         future.then(on_reply)
-        return held
+        return deferred
 
-    def _hold(self, send: Callable[[], None]) -> None:
+    def _defer(self, send: Callable[[], None]) -> None:
         """Call `send` once all reachable shards have the current shared state, or after `SPREAD_MS`."""
         self._unsent.append(_Unsent(send, self._scheduler.monotonic_ms() + SPREAD_MS))
         self._own.wake()
 
-    def _is_holding(self, client: Client) -> bool:
-        """Suspend a client whose output is still held for its previous command."""
-        if client not in self._held:
+    def _waits_for_previous_reply(self, client: Client) -> bool:
+        """Suspend a client whose output is still deferred for its previous command."""
+        if client not in self._deferred_clients:
             return False
         client.suspend(self)
         return True
 
     def _release(self, client: Client) -> None:
-        self._held.discard(client)
+        self._deferred_clients.discard(client)
         client.resume_reading(REPLY_DEFERRED)
         if client.waits_for is self:
             client.resume()
@@ -371,7 +371,7 @@ class FirstShardCommands:
         if find(request.args).changes_users:  # `after_spreading` has delayed that reply
             self._answer(envelope, request, reply)
         else:
-            self._hold(partial(self._answer, envelope, request, reply))
+            self._defer(partial(self._answer, envelope, request, reply))
 
     def _second_load(self, shard: str, args: Args, reply: bytes) -> bytes | None:
         """Return Redis's "already exists" error if `args` repeats a FUNCTION LOAD, or else None.
@@ -394,11 +394,11 @@ class FirstShardCommands:
         return None
 
     def poll(self) -> None:
-        """Send the held replies once all reachable shards have the change, or `SPREAD_MS` has passed."""
+        """Send the deferred replies once all reachable shards have the change, or `SPREAD_MS` has passed."""
         for client in [*self._running]:
             if client.lost or not (client.pending or client.future):
                 self._running.remove(client)
-                self._hold(partial(self._release, client))
+                self._defer(partial(self._release, client))
         if self._unsent:
             lagging = self._distribution.lagging()
             now = self._scheduler.monotonic_ms()
@@ -408,7 +408,7 @@ class FirstShardCommands:
                 self._unsent.pop(0).send()
 
     def close(self) -> None:
-        """Send the held replies, because there is no other shard to wait for."""
+        """Send the deferred replies, because there is no other shard to wait for."""
         self._server.group.events.role_changed.unsubscribe(self._loaded.clear)
         while self._running:
             self._release(self._running.pop())

@@ -191,7 +191,7 @@ class ShardStatus(Feature):
             "slots": self._node.own.sharding.owned.count(1),
             "slots_moving": self._slots_moving(),
             "stopped": self._node.history_check.reason,
-            "held_seconds": self._node.gate.held_s,
+            "held_seconds": self._node.gate.frozen_s,
             "move_blocked": progress is not None and bool(progress.obstacle),
             "move_keys": 0 if progress is None else progress.keys,
             "move_copied": 0 if progress is None else progress.copied,
@@ -223,7 +223,7 @@ class ShardStatus(Feature):
         yield "shard_slots", sharding.owned.count(1)
         yield "shard_slots_moving", moving
         yield "shard_slots_held", moving if sharding.is_undecided else 0
-        yield "shard_held_seconds", int(self._node.gate.held_s)
+        yield "shard_held_seconds", int(self._node.gate.frozen_s)
         yield "shard_moves", len(sharding.map.moves)
         yield "shard_move_obstacle", "" if progress is None else progress.obstacle
         yield "shard_users_obstacle", self._node.distribution.obstacle

@@ -158,7 +158,7 @@ def test_no_timeout_thaws_a_slot_without_the_first_shard(shards: Shards, first: 
     second.ask("SET a 1")
     begin(shards, third, without_report)
     waiting = [second.client().send("GET a"), third.client().send("SET a 2")]
-    shards.advance(gate.HOLD_MS + 100)
+    shards.advance(gate.FROZEN_WAIT_MS + 100)
     assert [client.take() for client in waiting] == [[MOVING], [MOVING]]
     shards.advance(scaled(60_000, in_ci=12_000))
     assert second.ask("GET a") == third.ask("GET a") == [MOVING]

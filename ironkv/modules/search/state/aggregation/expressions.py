@@ -124,7 +124,7 @@ def _operand(value: PropertyValue) -> float:
 
 
 class ValueComparison(Expression, frozen=True):
-    holds: Callable[[PropertyValue, PropertyValue], bool]
+    predicate: Callable[[PropertyValue, PropertyValue], bool]
     left: Expression
     right: Expression
 
@@ -132,7 +132,7 @@ class ValueComparison(Expression, frozen=True):
         left = self.left.evaluate(row, run)
         if type(left) is not float:
             run.allowance.spend(size_of(left))
-        return float(self.holds(left, self.right.evaluate(row, run)))
+        return float(self.predicate(left, self.right.evaluate(row, run)))
 
 
 class LogicalChain(Expression, frozen=True):
