@@ -153,15 +153,15 @@ def _free_ports(settings: Settings) -> Iterator[None]:
     """Replace port 0 by a free port in the settings, from which the node takes its addresses."""
     server = settings.server
     http = settings.http
-    with contextlib.ExitStack() as held:
+    with contextlib.ExitStack() as sockets:
         for section, wanted in ((server, not server.unixsocket), (http, http.enabled)):
             if wanted and not section.port:
-                probe = held.enter_context(socket.socket())
+                probe = sockets.enter_context(socket.socket())
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 probe.bind(("", 0))
                 section.port = probe.getsockname()[1]
         if sys.platform != "linux":  # only Linux lets the node listen while the probe reserves the port
-            held.close()
+            sockets.close()
         yield
 
 

@@ -40,7 +40,7 @@ _COMMON_FLAGS: Final = (
 )
 _SECRET_FLAGS: Final = ("requirepass", "masterauth", "primaryauth", "secret", "token", "-pass")
 """Endings of the flags whose value is a secret."""
-_MAY_HOLD_FLAGS: Final = ("requirepass", "server.requirepass", "node.start_command")
+_MAY_CONTAIN_FLAGS: Final = ("requirepass", "server.requirepass", "node.start_command")
 """Flags whose value may contain text such as ` --port`, which is not taken for another flag.
 
 For a password that is safe: even if the user meant a second flag, the node still requires a password.
@@ -86,7 +86,7 @@ def _has_several_flags(argument: str) -> bool:
     The result is False if the first flag takes a secret, because the rest may be part of that secret.
     """
     flag = argument.lstrip().partition("=")[0]
-    is_whole = _wants_secret(flag) or flag[2:] in _MAY_HOLD_FLAGS
+    is_whole = _wants_secret(flag) or flag[2:] in _MAY_CONTAIN_FLAGS
     return flag.startswith("--") and not is_whole and bool(_has_further_flag(argument))
 
 
@@ -131,7 +131,7 @@ def parse_arguments(argv: Sequence[str]) -> tuple[str, list[Directive]]:
     found: list[Directive] = []
     for flag in flags:
         # The further flag may be --requirepass, and the node would start without a password.
-        if flag.name not in _MAY_HOLD_FLAGS and any(map(_has_further_flag, flag.words)):
+        if flag.name not in _MAY_CONTAIN_FLAGS and any(map(_has_further_flag, flag.words)):
             source = without_secrets(flag.source)
             raise ConfigError(f"{source}: the value contains another flag; pass each flag separately")
         if flag.name == "include":

@@ -316,20 +316,20 @@ class Log:
 
     def slice(self, low: int, high: int, max_bytes: int) -> Sequence[Entry]:
         """Return entries low..high: at most `max_bytes`, but at least one entry."""
-        held = self._tail
+        candidates = self._tail
         first = self._tail_first
         if low < first:
             # Clipped again below, because the journal may count bytes differently.
             high = min(high, first - 1)
-            held = self._stored.entries(low, high, max_bytes)
+            candidates = self._stored.entries(low, high, max_bytes)
             first = low
-            high = min(high, low + len(held) - 1)
+            high = min(high, low + len(candidates) - 1)
         start = end = low - first
         while end <= high - first and (max_bytes > 0 or end == start):
-            max_bytes -= size(held[end])
+            max_bytes -= size(candidates[end])
             end += 1
         # Drop the last entry if it exceeds the limit.
-        return held[start : end - 1 if max_bytes < 0 and end - start > 1 else end]
+        return candidates[start : end - 1 if max_bytes < 0 and end - start > 1 else end]
 
     def must_read(self, index: int) -> bool:
         """Return whether entry `index` is still to be applied, and only the journal has it."""

@@ -210,15 +210,15 @@ def locked(path: Path, *, make: bool) -> list[int]:
     itself and its file LOCK are locked, and `make` creates that file if it is missing. Locking only the file
     would not be enough, because somebody may delete it, and a copy of the directory may not have it.
     """
-    held: list[int] = []
+    locks: list[int] = []
     try:
-        held.append(_locked(path, os.O_RDONLY | os.O_DIRECTORY))
+        locks.append(_locked(path, os.O_RDONLY | os.O_DIRECTORY))
         if make or (path / "LOCK").exists():
-            held.append(_locked(path / "LOCK", os.O_RDWR | os.O_CREAT if make else os.O_RDONLY))
+            locks.append(_locked(path / "LOCK", os.O_RDWR | os.O_CREAT if make else os.O_RDONLY))
     except OSError:
-        release(held)
+        release(locks)
         raise
-    return held
+    return locks
 
 
 def _locked(path: Path, flags: int) -> int:
@@ -231,9 +231,9 @@ def _locked(path: Path, flags: int) -> int:
     return handle
 
 
-def release(held: list[int]) -> None:
+def release(locks: list[int]) -> None:
     """Release the locks that `locked` returned."""
-    for handle in held:
+    for handle in locks:
         os.close(handle)
 
 

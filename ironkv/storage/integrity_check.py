@@ -69,13 +69,13 @@ def check_unlocked(directory: Path, report: Report = lambda file, size: None) ->
     directory.
     """
     try:
-        held = locked(directory, make=False)
+        locks = locked(directory, make=False)
     except OSError:
         return
     try:
         check_files(directory, report=report)
     finally:
-        release(held)
+        release(locks)
 
 
 def _damage(file: Path, report: Report) -> str:

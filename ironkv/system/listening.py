@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Final
 
 from ironkv.system import tls
-from ironkv.system.process_info import port_holder
+from ironkv.system.process_info import port_owner
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +28,7 @@ def naming_port(setting: str, host: str, port: int) -> Iterator[None]:
     except OSError as error:
         reason = (error.strerror or str(error)).partition(" (")[0].lower()
         if error.errno == errno.EADDRINUSE:
-            reason += f" by {port_holder(port)}. Stop it, or change the setting"
+            reason += f" by {port_owner(port)}. Stop it, or change the setting"
         raise OSError(f"cannot listen on {_address(host, port)} ({setting}): {reason}") from error
 
 

@@ -24,7 +24,7 @@ def command_line(pid: int) -> str:
     return output_of("ps", "-o", "command=", "-p", str(pid))
 
 
-def port_holder(port: int) -> str:
+def port_owner(port: int) -> str:
     """Describe the process that listens on a local TCP port, as in `pid 4711 (redis-server *:6379)`.
 
     If no such process is visible, return a text that says it probably belongs to another user or container.

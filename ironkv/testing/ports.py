@@ -23,13 +23,13 @@ def free_ports(count: int) -> list[int]:
     few ports are free.
     """
     chosen: list[int] = []
-    with contextlib.ExitStack() as held:
+    with contextlib.ExitStack() as sockets:
         for _ in range(2 * PORTS_IN_A_BLOCK):
             if not _ports:
                 _reserve_block()
             port = _ports.popleft()
             _ports.append(port)  # reuse the ports in turn, the most recent ones last
-            probe = held.enter_context(socket.socket())
+            probe = sockets.enter_context(socket.socket())
             with contextlib.suppress(OSError):
                 probe.bind(("127.0.0.1", port))
                 chosen.append(port)
@@ -56,9 +56,9 @@ def _reserve_block() -> None:
             _locks.append(lock)
             _ports.extend(range(first + 1, first + PORTS_IN_A_BLOCK))
             return
-    with contextlib.ExitStack() as held:
+    with contextlib.ExitStack() as sockets:
         for _ in range(PORTS_IN_A_BLOCK // 3):
-            _ports.append(held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1])
+            _ports.append(sockets.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1])
 
 
 def _forget_block() -> None:

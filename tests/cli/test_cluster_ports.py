@@ -24,7 +24,7 @@ ANOTHER_CLUSTER = [6379, 6380, *range(7000, 7006)]
 
 def take(monkeypatch: pytest.MonkeyPatch, taken: list[int]) -> None:
     monkeypatch.setattr(ports, "port_is_free", lambda _, port: port not in taken)
-    monkeypatch.setattr(ports, "port_holder", lambda _: "a server")
+    monkeypatch.setattr(ports, "port_owner", lambda _: "a server")
 
 
 def options(**given: int) -> tuple[int | None, int | None, int | None]:
@@ -126,7 +126,7 @@ def node_with(directory: Path, settings: str) -> Node:
 
 def test_taken_port_of_an_existing_node_has_a_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lifecycle, "port_is_free", lambda *_: False)
-    monkeypatch.setattr(lifecycle, "port_holder", lambda _: "a server")
+    monkeypatch.setattr(lifecycle, "port_owner", lambda _: "a server")
     with pytest.raises(Refused, match=r"Stop that program, .* --port 7500"):
         lifecycle._check_ports([node_with(tmp_path, "")])
 

@@ -30,7 +30,7 @@ from ironkv.cli.failure import Refused
 from ironkv.cli.local import lifecycle, status
 from ironkv.cli.local.directory import SECRET_FILE, ClusterDirectory
 from ironkv.cli.online.node_queries import read_status
-from ironkv.system.process_info import command_line, port_holder
+from ironkv.system.process_info import command_line, port_owner
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.cli.ports import port_for_a_cluster
 from tests.cluster.conftest import CALM
@@ -618,7 +618,7 @@ def test_process_that_holds_a_port_is_found() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listening:
         port = listening.getsockname()[1]
         assert not port_is_free("127.0.0.1", port)
-        assert f"pid {os.getpid()}" in port_holder(port)
+        assert f"pid {os.getpid()}" in port_owner(port)
     assert port_is_free("127.0.0.1", port)
 
 

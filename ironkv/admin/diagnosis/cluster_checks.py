@@ -383,10 +383,10 @@ def _versions(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             f"the feature level differs: {by_value(levels)}. A node with a lower level has not applied the newest "
             "Raft log entries yet. If this persists, read the log file of that node",
         )
-    if holding := [node.id for node in intact if node.info.get("raft_holds_feature_level") == "1"]:
+    if pinning := [node.id for node in intact if node.info.get("raft_holds_feature_level") == "1"]:
         yield advice(
             "versions",
-            f"the feature level is held on {', '.join(holding)}, so the upgrade can still be rolled back, but some "
+            f"the feature level is held on {', '.join(pinning)}, so the upgrade can still be rolled back, but some "
             "improvements of the new version are off. To finish the upgrade, remove cluster.hold_feature_level "
             "from the settings there, and run `CONFIG SET cluster.hold_feature_level no` "
             "(docs/guides/upgrade.md#finish-the-upgrade)",

@@ -55,7 +55,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         else:
             checks = [
                 _membership, _founding, _replicas, _writes, _maxmemory, _storage, _progress, _followers,
-                _standby, _held_clients, _waits, _clients, _internal_error, _starts, _warm_up, _damage,
+                _standby, _blocked_clients, _waits, _clients, _internal_error, _starts, _warm_up, _damage,
                 _unpacking,
             ]  # fmt: skip
         for check in checks:
@@ -309,7 +309,7 @@ def _standby(node: NodeStatus) -> Iterator[Finding]:
         yield fine("standby", f"{node.id} is at most {lag_s:.1f} s behind")
 
 
-def _held_clients(node: NodeStatus) -> Iterator[Finding]:
+def _blocked_clients(node: NodeStatus) -> Iterator[Finding]:
     if (ran_ms := node.number("busy_script_milliseconds")) >= 0:
         yield trouble(
             "scripts",

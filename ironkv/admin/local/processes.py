@@ -37,7 +37,7 @@ class Process:
 
     def send(self, number: signal.Signals) -> bool:
         """Send a signal to this process. Return False if it has exited."""
-        with contextlib.suppress(ProcessLookupError), _held(self.pid) as descriptor:
+        with contextlib.suppress(ProcessLookupError), _open_pidfd(self.pid) as descriptor:
             if not self.is_alive():
                 return False
             if descriptor is None or not hasattr(signal, "pidfd_send_signal"):
@@ -90,8 +90,8 @@ def port_is_free(host: str, port: int) -> bool:
 
 
 @contextlib.contextmanager
-def _held(pid: int) -> Iterator[int | None]:
-    """Hold a pidfd, so that a signal cannot reach a later process with the same pid.
+def _open_pidfd(pid: int) -> Iterator[int | None]:
+    """Open a pidfd, so that a signal cannot reach a later process with the same pid.
 
     Yields None where the system has no pidfd. Raises ProcessLookupError.
     """

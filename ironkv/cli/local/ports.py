@@ -18,7 +18,7 @@ from ironkv import exit_status
 from ironkv.admin.local.processes import port_is_free
 from ironkv.admin.local.proxy import HOST, PROXY_PORT
 from ironkv.cli.failure import Refused, WrongUsage
-from ironkv.system.process_info import port_holder
+from ironkv.system.process_info import port_owner
 
 PORT_MAX: Final = 65535
 FIRST_NODE_PORT: Final = 7000
@@ -87,7 +87,7 @@ def check_proxy_ports_are_free(port: int, fail_fast_port: int) -> None:
     ):
         if each and not port_is_free(HOST, each):
             raise Refused(
-                f"port {each}, which the proxy needs, is taken by {port_holder(each)}: "
+                f"port {each}, which the proxy needs, is taken by {port_owner(each)}: "
                 f"choose another with {remedy}",
                 exit_status.UNAVAILABLE,
             )
@@ -99,7 +99,7 @@ def _check_node_ports(ports: range) -> range:
     for each in ports:
         if not port_is_free(HOST, each):
             raise Refused(
-                f"port {each} is taken by {port_holder(each)}, "
+                f"port {each} is taken by {port_owner(each)}, "
                 f"and the cluster needs {ports[0]} to {ports[-1]}: choose others with --port",
                 exit_status.UNAVAILABLE,
             )

@@ -33,7 +33,7 @@ from ironkv.admin.local.cluster import NeverHappened, NodeSet, wait_for
 from ironkv.admin.local.nodes import CANDIDATE, FOLLOWER, LEADER, LOADING, LOCKED, Facts, Node
 from ironkv.admin.local.proxy import HOST, PROXY_PORT, LocalProxy, accepts_connections
 from ironkv.cli.advice import with_connection
-from ironkv.system.process_info import port_holder
+from ironkv.system.process_info import port_owner
 
 ELECTION_TIMEOUT = 2.0
 """Seconds for which `status` waits until an election is over and all nodes follow the leader."""
@@ -403,7 +403,7 @@ def print_table(rows: Sequence[Row], proxy_row: ProxyRow | None = None) -> None:
     for row in rows:
         if row.pid is None and row.facts is not None:
             port = row.node.port
-            print(f"· {row.node.id} was not started from here: port {port} is served by {port_holder(port)}")
+            print(f"· {row.node.id} was not started from here: port {port} is served by {port_owner(port)}")
     if _are_up(rows):
         return
     leaders = [row.node for row in rows if _role(row) == LEADER]

@@ -114,7 +114,7 @@ def scratch_in(nodes: dict[str, Path]) -> Iterator[Path]:
     scratch = home / SCRATCH
     scratch.mkdir(parents=True, exist_ok=True)
     try:
-        held = locked(scratch, make=False)
+        locks = locked(scratch, make=False)
     except BlockingIOError:
         raise FileExistsError(
             f"{home} is being written by another process: wait until that process has finished, or choose "
@@ -126,7 +126,7 @@ def scratch_in(nodes: dict[str, Path]) -> Iterator[Path]:
         yield scratch / "files"
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
-        release(held)
+        release(locks)
         if not existed:
             with contextlib.suppress(OSError):
                 home.rmdir()  # succeeds only if the run has failed and left the directory empty
@@ -178,12 +178,12 @@ def lay_out(
     If writing one directory fails, the data is removed from all of them. Raises FatalError, OSError and
     lmdb.Error.
     """
-    held: list[int] = []
+    locks: list[int] = []
     begun: list[Path] = []
     try:
         for path in nodes.values():
             path.mkdir(parents=True, exist_ok=True)
-            held += locked(path, make=True)
+            locks += locked(path, make=True)
             # Another run or a node may have filled the directory while this run wrote its snapshot. Check
             # before the directory joins `begun`, or the cleanup below would delete that data.
             _must_lack_parts(path)
@@ -202,7 +202,7 @@ def lay_out(
             remove_parts(path)
         raise
     finally:
-        release(held)
+        release(locks)
 
 
 def remove_parts(path: Path) -> None:
@@ -281,8 +281,8 @@ def write_snapshot(
         batch.append(extras(imaging.extras))
         written += snapshots.put(machine.applied, batch)
         stamp_ms = machine.keyspace.stamp_ms
-        held = {group: digest for group, digest in digests.by_group.items() if digest}
-        digest = slot_codec.digest_of_state(held, imaging.extras, stamp_ms)
+        nonempty = {group: digest for group, digest in digests.by_group.items() if digest}
+        digest = slot_codec.digest_of_state(nonempty, imaging.extras, stamp_ms)
         manifest = Manifest(
             machine.applied, term, machine.applied, stamp_ms, digest, machine.membership,
             stamp_ms, keys=imaging.keys, bytes_written=written,

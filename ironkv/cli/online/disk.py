@@ -83,9 +83,9 @@ def write_cache(directory: Path) -> str:
     """Return the kernel's cache mode of the device: `write back` or `write through`; empty if unknown."""
     device = os.stat(directory).st_dev
     block = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve()
-    for holder in (block, block.parent):  # a partition shares the queue of its disk
+    for device_folder in (block, block.parent):  # a partition shares the queue of its disk
         try:
-            return (holder / "queue" / "write_cache").read_text().strip()
+            return (device_folder / "queue" / "write_cache").read_text().strip()
         except OSError:
             continue
     return ""

@@ -50,7 +50,7 @@ from ironkv.storage.directory import replacing
 from ironkv.storage.disk_space import NETWORK, filesystem
 from ironkv.storage.high_water import HighWaterMark
 from ironkv.system import cgroups, tls, x509
-from ironkv.system.process_info import listening_pids, port_holder
+from ironkv.system.process_info import listening_pids, port_owner
 from ironkv.system.units import size
 
 USER: Final = "ironkv"
@@ -346,7 +346,7 @@ def _check_ports(ports: list[int], user: str, pid: str, remedy: str) -> None:
     for port in ports:
         if not port_is_free("0.0.0.0", port) and pid not in map(str, listening_pids(port)):
             raise Refused(
-                f"{user} needs port {port}, which is taken by {port_holder(port)}. Stop that process, "
+                f"{user} needs port {port}, which is taken by {port_owner(port)}. Stop that process, "
                 f"or {remedy}",
                 exit_status.UNAVAILABLE,
             )

@@ -288,9 +288,9 @@ def verify(stream: BinaryIO) -> None:
     crc = crc64(head)
     last = b""  # the latest 8 bytes, which are held back because they may be the checksum itself
     while piece := stream.read(CHUNK):
-        held = last + piece
-        crc = crc64(held[:-8], crc)
-        last = held[-8:]
+        buffered = last + piece
+        crc = crc64(buffered[:-8], crc)
+        last = buffered[-8:]
     theirs = int.from_bytes(last, "little")
     if theirs and theirs != crc:
         raise Corrupt(

@@ -432,9 +432,9 @@ def runs_described(value: bytes) -> Iterator[bytes]:
     """
     for run in _runs_of(value[HEADER:]):
         length = _length(run)
-        held = _VALUES[run[0]]
-        if held:
-            yield b"v:%d,%d" % (held, length)
+        register = _VALUES[run[0]]
+        if register:
+            yield b"v:%d,%d" % (register, length)
         else:
             yield b"%b:%d" % (b"Z" if _is_long(run) else b"z", length)
 

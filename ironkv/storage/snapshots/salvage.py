@@ -71,8 +71,8 @@ def load_intact_chunks(path: Path, manifest: Manifest, keyspace: Keyspace) -> Sn
         with naming_file(path):
             slot_codec.decode_globals(keyspace, tables)
         if not loss.slots:
-            held = {group: digest for group, digest in digests.items() if digest}
-            digest = slot_codec.digest_of_state(held, tables, manifest.stamp_ms)
+            nonempty = {group: digest for group, digest in digests.items() if digest}
+            digest = slot_codec.digest_of_state(nonempty, tables, manifest.stamp_ms)
             loss.has_unknown_slots = digest != manifest.digest
     keyspace.advance(manifest.stamp_ms)
     keyspace.applied_index = manifest.index

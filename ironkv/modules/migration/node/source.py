@@ -635,10 +635,10 @@ def until_mark(some: Callable[[], bytes], mark: bytes) -> Iterator[bytes]:
     bytes are always held back. Only the end of the received data needs to be checked for the mark, because
     the source sends nothing after the mark until the replica acknowledges the transfer.
     """
-    held = b""
-    while held[-len(mark) :] != mark:
-        data = held + some()
-        held = data[-len(mark) :]
+    buffered = b""
+    while buffered[-len(mark) :] != mark:
+        data = buffered + some()
+        buffered = data[-len(mark) :]
         if len(data) > len(mark):
             yield data[: -len(mark)]
 

@@ -73,7 +73,7 @@ class Password(Parameter):
         return [b"resetpass", b"#" + hashed(text.encode("utf-8", "surrogateescape")) if text else b"nopass"]
 
 
-HOLDING: Final = {
+FIXED_VALUES: Final = {
     "acl-pubsub-default": "resetchannels",
     "activedefrag": "no",
     "enable-module-command": "no",
@@ -128,7 +128,7 @@ def _announced(field: str, default: str) -> Parameter:
 
 PARAMETERS: Final[dict[str, Parameter]] = {
     **{name: Threshold(size) for name, size in SIZES.items()},
-    **{name: Fixed(value) for name, value in HOLDING.items()},
+    **{name: Fixed(value) for name, value in FIXED_VALUES.items()},
     "appendfsync": Fixed("always"),
     "appendonly": Fixed("yes"),
     "cluster-enabled": Immutable(lambda settings: "yes" if settings.redirects else "no"),

@@ -35,7 +35,7 @@ def digest_of(value: bytes) -> bytes:
     return xxh3_64_hexdigest(value).encode()
 
 
-def holds(option: bytes, operand: bytes, value: bytes) -> bool:
+def is_satisfied(option: bytes, operand: bytes, value: bytes) -> bool:
     """Return whether the stored string `value` satisfies a condition such as `IFEQ operand`.
 
     Raises CommandError for a malformed digest. As in Redis, that is checked only here, so it is not an error
@@ -83,7 +83,7 @@ def _may_delete(db: Database, args: Args) -> bool:
         return value is not None
     if type(value) is not bytes:
         raise CommandError("ERR Key should be of string type if conditions are specified")
-    return holds(option, operand, value)
+    return is_satisfied(option, operand, value)
 
 
 def _key_flags_of_delex(args: Args) -> str:

@@ -98,13 +98,13 @@ class ByteSource:
         self._passed_crc = crc64(self._data[: self._at], self._passed_crc)
         self._passed += self._at
         pieces = [self._data[self._at :]]
-        held = len(pieces[0])
-        while held < size and (piece := self._more(CHUNK)):
+        buffered_bytes = len(pieces[0])
+        while buffered_bytes < size and (piece := self._more(CHUNK)):
             pieces.append(piece)
-            held += len(piece)
+            buffered_bytes += len(piece)
         self._data = b"".join(pieces)
         self._at = 0
-        return held >= size
+        return buffered_bytes >= size
 
     def take(self, size: int) -> bytes:
         """Return the next `size` bytes."""
