@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from ironkv.system.progress import progress
 
-SILENT_S: Final = 30.0
+LOOP_BLOCKED_S: Final = 30.0
 """Seconds for which the node's event loop must be blocked before the liveness probe fails."""
 
 _RECOVERING: Final = "recovering: the node started with an empty data directory, and has not caught up yet"
@@ -26,7 +26,9 @@ Checks = dict[str, str]
 
 def liveness(silent_s: float) -> Checks:
     """Check that the node's event loop runs. `silent_s` is the seconds since it last ran its timer."""
-    stuck = f"the node's event loop has not responded for {silent_s:.0f} s" if silent_s > SILENT_S else ""
+    stuck = (
+        f"the node's event loop has not responded for {silent_s:.0f} s" if silent_s > LOOP_BLOCKED_S else ""
+    )
     return {"loop": stuck}
 
 

@@ -70,7 +70,7 @@ UNIDENTIFIED_MAX: Final = 128
 INBOUND_MAX: Final = 16
 NAMES_MAX: Final = 1_000
 """Maximum number of different nodes that may ever connect."""
-SILENT_S: Final = 5
+UNACKNOWLEDGED_S: Final = 5
 """Seconds for which the other machine may leave sent bytes unacknowledged."""
 CHECK_S: Final = 1.0
 """Seconds between two probes on each connection that this node has dialled."""
@@ -737,7 +737,7 @@ def _of_size(
 
 
 def _notice_silence(sock: socket.socket) -> None:
-    """Make the kernel close a connection after `SILENT_S` seconds without any TCP acknowledgement.
+    """Make the kernel close a connection after `UNACKNOWLEDGED_S` seconds without any TCP acknowledgement.
 
     By default, TCP keeps retransmitting through a network failure for about 15 minutes, at growing intervals.
     When the network returns, the old connection may then stay idle for minutes, whereas a new one would work
@@ -745,8 +745,8 @@ def _notice_silence(sock: socket.socket) -> None:
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if hasattr(socket, "TCP_USER_TIMEOUT"):
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, SILENT_S * 1000)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, SILENT_S)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_S * 1000)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, UNACKNOWLEDGED_S)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
 
 

@@ -208,7 +208,7 @@ def problems(cluster: Cluster) -> list[list[str]]:
 def test_configured_archive_that_nobody_writes_is_an_error_on_an_idle_cluster(
     make: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(archive_marks, "SILENT_S", 2.0)
+    monkeypatch.setattr(archive_marks, "UPLOADER_SILENT_S", 2.0)
     cluster = make()
     settings_of = cluster._settings
 
@@ -249,7 +249,7 @@ def test_failure_lasts_until_the_next_report_and_a_loss_beyond_it(cluster: Clust
 def test_failing_maintenance_is_an_error_for_as_long_as_it_is_reported(
     make: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(archive_marks, "SILENT_S", 2)
+    monkeypatch.setattr(archive_marks, "UPLOADER_SILENT_S", 2)
     cluster = make(1).boot()
     node = cluster.elect()
     report(node)

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 PACKET_MAX: Final = 1_400
 """Bytes of the largest write that passes a path with a wrong MTU."""
 DELAY_MS: Final = 0.5
-TIMEOUT_MS: Final = 1000 * links.SILENT_S
+TIMEOUT_MS: Final = 1000 * links.UNACKNOWLEDGED_S
 """Time after which the kernel closes a connection on which nothing is acknowledged."""
 
 Path = tuple[str, str]

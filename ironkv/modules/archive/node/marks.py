@@ -34,7 +34,7 @@ from ironkv.system import clock
 
 MARKS_MAX: Final = 8
 SAVE_EVERY_S: Final = 5.0
-SILENT_S: Final = 60.0
+UPLOADER_SILENT_S: Final = 60.0
 """Seconds without a report after which an archive counts as not written."""
 READ_BYTES: Final = 1 << 20
 READ_ENTRIES: Final = 4_096
@@ -121,8 +121,8 @@ class ArchiveMarks:
     def note_maintenance(self, name: str, reason: str) -> None:
         """Record why a periodic task of an archive's uploader fails, or with "", that none fails any more.
 
-        The uploader repeats its report, and this node forgets one that is older than `SILENT_S`. So the other
-        nodes need not be told, and no report outlives an uploader that has turned to another node.
+        The uploader repeats its report, and this node forgets one that is older than `UPLOADER_SILENT_S`. So
+        the other nodes need not be told, and no report outlives an uploader that has turned to another node.
         """
         if name in self.marks:
             self._maintenance[name] = reason, clock.boot_s()
@@ -244,11 +244,11 @@ class ArchiveMarks:
         problem = mark.failure
         if is_configured and self._own_failure:
             problem = self._own_failure
-        elif not problem and (silent_s := self._silent_s.get(name, 0.0)) > SILENT_S:
+        elif not problem and (silent_s := self._silent_s.get(name, 0.0)) > UPLOADER_SILENT_S:
             problem = f"no uploader has reported for {silent_s:.0f} s"
         times = mark.gap_ms // 1000, mark.loss_ms // 1000
         maintenance, reported_s = self._maintenance.get(name, ("", 0.0))
-        if clock.boot_s() - reported_s > SILENT_S:
+        if clock.boot_s() - reported_s > UPLOADER_SILENT_S:
             maintenance = ""
         return ArchiveStatus(name, mark.uploaded, lag_s, *times, problem, is_configured, maintenance)
 

@@ -45,7 +45,7 @@ log = logging.getLogger(__name__)
 
 ANSWER_S: Final = 5.0
 """Seconds after which a request fails, even if no other node answers."""
-SILENT_S: Final = 0.3
+REPLY_OVERDUE_S: Final = 0.3
 """Seconds without a reply after which the source checks that the node still runs."""
 HEAD_START_S: Final = 0.2
 """Seconds that a node has for a greeting before the next one is greeted, too."""
@@ -223,7 +223,7 @@ class Source:
     def _connected(self) -> Client:
         if self._client is None:
             current, self._client, members = _first_to_answer(self.nodes, self._tls(), HEAD_START_S)
-            self._watch(self._client, SILENT_S, HEAD_START_S, ANSWER_S)
+            self._watch(self._client, REPLY_OVERDUE_S, HEAD_START_S, ANSWER_S)
             self.connections += 1
             self._arrange(current, members or self.nodes)
         return self._client
@@ -390,7 +390,7 @@ class Source:
             begun = backup_file.take_snapshot(replace(self.nodes[0], context=self._tls()), client, report)
             self._watch(client, SNAPSHOT_HEAD_START_S, SNAPSHOT_HEAD_START_S, STALLED_S)
             manifest, _ = backup_file.fetch(client, begun, file, report)
-            self._watch(client, SILENT_S, HEAD_START_S, ANSWER_S)
+            self._watch(client, REPLY_OVERDUE_S, HEAD_START_S, ANSWER_S)
             file.flush()
         except (OSError, ErrorReply, InvalidReply) as error:
             if getattr(error, "errno", None) not in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):

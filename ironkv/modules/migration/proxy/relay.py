@@ -18,7 +18,7 @@ from ironkv.modules.migration.proxy.route import Destination, Route
 from ironkv.modules.migration.proxy.seen_scripts import SeenScripts
 from ironkv.modules.migration.state.switch import RelayState
 from ironkv.proxy.client.client import MakeSocket
-from ironkv.proxy.cluster.leader_tracker import POLL_EVERY_S, SILENT_S, KnownLeader, next_timeout_s
+from ironkv.proxy.cluster.leader_tracker import NODE_SILENT_S, POLL_EVERY_S, KnownLeader, next_timeout_s
 from ironkv.proxy.cluster.link import LinkOwner, NodeAddress, NodeLink, ProxyNetwork
 from ironkv.proxy.cluster.link_queue import LinkQueues
 from ironkv.proxy.core import TICK_S, ProxyCore
@@ -65,7 +65,7 @@ class Relay(Frontend, LinkOwner):
         proxy.accepts_leader = self._accepts_leader
         self._is_asking = False
         self._asked_at = -POLL_EVERY_S
-        self._timeout_s = SILENT_S
+        self._timeout_s = NODE_SILENT_S
         self._error = ""
         """Why the last question has failed; empty if it has not."""
         self._logged = ""
