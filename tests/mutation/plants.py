@@ -1973,8 +1973,8 @@ PLANTS: Final = (
     Plant(
         "the time in the proxy's own queue counts towards the failover timeout",
         "proxy/client/dispatcher.py",
-        "if queue.stuck_at is None or backend.is_getting_link:",
-        "if queue.stuck_at is None:",
+        "if queue.unserved_since is None or backend.is_getting_link:",
+        "if queue.unserved_since is None:",
         ("tests/proxy/test_restoring.py",),
     ),
     Plant(

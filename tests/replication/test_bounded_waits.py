@@ -6,7 +6,7 @@ import pytest
 
 from ironkv.errors import OutOfSpace
 from ironkv.replication.disk import full_disks
-from ironkv.replication.group import STUCK_MS
+from ironkv.replication.group import LOG_TIMEOUT_MIN_MS
 from tests.node.stopping import VirtualStop
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 from tests.proxy.virtual import VirtualProxy
@@ -23,7 +23,7 @@ def cluster(make_cluster: Maker) -> Cluster:
 
 def error_in_time(client: Client, request: str) -> str:
     client.send(request)
-    answer_probes(client.node.cluster, STUCK_MS - 500)
+    answer_probes(client.node.cluster, LOG_TIMEOUT_MIN_MS - 500)
     assert not client.take()
     answer_probes(client.node.cluster, 1_500)
     (error,) = client.take()
@@ -80,7 +80,7 @@ def test_a_pause_of_the_node_does_not_count(cluster: Cluster, leader: VirtualNod
     client = follower.client()
     client.ask("GET k")
     follower.pause()
-    cluster.advance(2 * STUCK_MS)
+    cluster.advance(2 * LOG_TIMEOUT_MIN_MS)
     follower.resume()
     cluster.advance(100).heal()
     cluster.advance(1_000)
@@ -99,7 +99,7 @@ def test_new_writes_on_full_disks_fail_and_reads_continue(
     cluster.advance(1_500)
     fill_disks(cluster, monkeypatch, restart=False)
     first.ask("GETDEL a")
-    cluster.advance(STUCK_MS + 500)
+    cluster.advance(LOG_TIMEOUT_MIN_MS + 500)
     leader.finish()  # in a cluster, the leader could now log another write
     if size > 1:
         assert second.ask("GET a") == [b"1"]
@@ -136,7 +136,7 @@ def test_a_single_server_whose_disk_is_full_refuses_new_writes(
     cluster.automatic_disk = False
     first.ask("INCR n")
     single.persistence.writer.full = True
-    cluster.advance(STUCK_MS + 500)
+    cluster.advance(LOG_TIMEOUT_MIN_MS + 500)
     assert "MISCONF the disk is full" in str(single.client().ask(*requests)[-1])
     assert single.client().ask("GET n") == [None]
     assert first.ask("INCR n") == [], "the error must not overtake the first reply"
@@ -160,7 +160,7 @@ def test_a_pop_outlasts_a_hanging_disk(single: VirtualNode, request_: str, reply
     worker.ask("RPUSH jobs a")
     single.cluster.automatic_disk = False
     worker.ask(request_)
-    single.cluster.advance(3 * STUCK_MS)
+    single.cluster.advance(3 * LOG_TIMEOUT_MIN_MS)
     single.cluster.automatic_disk = True
     single.cluster.advance(100)
     assert worker.take() == [reply]
@@ -172,7 +172,7 @@ def test_waiting_workers_get_their_jobs_after_a_hanging_disk(single: VirtualNode
     worker.ask("BLPOP jobs 0")
     cluster.automatic_disk = False
     producer.ask("RPUSH jobs a b", "LLEN jobs")
-    cluster.advance(STUCK_MS + 500)
+    cluster.advance(LOG_TIMEOUT_MIN_MS + 500)
     assert late_worker.ask("BLPOP jobs 0") == []
     cluster.automatic_disk = True
     cluster.advance(100)
@@ -194,7 +194,7 @@ def test_workers_that_time_out_and_retry_take_no_jobs_while_most_disks_are_full(
             patch.setattr(follower, "finish", lambda: False)
             patch.setattr(follower.persistence.writer, "full", True)
         leader.client().ask("SET k v")
-        cluster.advance(STUCK_MS + 1_000)
+        cluster.advance(LOG_TIMEOUT_MIN_MS + 1_000)
         for _ in range(2):
             worker = connect()
             worker.ask("BLPOP jobs 2")
@@ -220,7 +220,7 @@ def test_a_transfer_logs_no_blocked_pop_while_most_disks_are_full(
             patch.setattr(follower, "finish", lambda: False)
             patch.setattr(follower.persistence.writer, "full", True)
         leader.client().ask("SET k v")
-        cluster.advance(STUCK_MS + 1_000)
+        cluster.advance(LOG_TIMEOUT_MIN_MS + 1_000)
         worker = leader.client()
         worker.ask("BLPOP jobs 2")
         leader.group.driver.transfer()
@@ -246,7 +246,7 @@ def test_sigterm_loses_no_job_of_a_blocked_worker_while_most_disks_are_full(
             patch.setattr(follower, "finish", lambda: False)
             patch.setattr(follower.persistence.writer, "full", True)
         leader.client().ask("SET k v")
-        cluster.advance(STUCK_MS + 1_000)
+        cluster.advance(LOG_TIMEOUT_MIN_MS + 1_000)
         for worker in (own_worker, *other_workers):
             assert worker.ask("BLPOP jobs 0") == []
         stop = VirtualStop(leader)
@@ -270,12 +270,12 @@ def test_a_late_report_of_a_full_disk_does_not_postpone_the_refusal(
         monkeypatch.setattr(follower, "finish", lambda: False)
         monkeypatch.setattr(follower.persistence.writer, "full", True)
     leader.client().ask("SET k v")
-    cluster.advance(STUCK_MS / 2)
+    cluster.advance(LOG_TIMEOUT_MIN_MS / 2)
     with pytest.MonkeyPatch.context() as patch:
         for follower in cluster.followers():
             patch.setattr(follower.persistence.writer, "full", False)
         cluster.advance(1000 * full_disks.VALID_S + 200)
-    cluster.advance(STUCK_MS / 2)
+    cluster.advance(LOG_TIMEOUT_MIN_MS / 2)
     [refusal] = leader.client().ask("LPOP jobs")
     assert refusal.startswith("-MISCONF too many disks are full")
 

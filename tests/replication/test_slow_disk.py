@@ -9,7 +9,7 @@ import pytest
 
 from ironkv.raft.messages import Persist
 from ironkv.replication.driver import WRITTEN_LATER_BYTES, WRITTEN_LATER_MAX
-from ironkv.replication.group import STUCK_MS
+from ironkv.replication.group import LOG_TIMEOUT_MIN_MS
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
 
@@ -203,7 +203,7 @@ def test_writes_wait_for_the_hanging_disk_of_a_single_server(make_cluster: Maker
     second = server.client()
     cluster.automatic_disk = False
     first.ask("INCR n")
-    cluster.advance(2 * STUCK_MS)
+    cluster.advance(2 * LOG_TIMEOUT_MIN_MS)
     assert second.ask("INCR n") == []
     assert b"host_journal_slow_write_ms:19" in server.client().ask("INFO host")[0]
     cluster.automatic_disk = True

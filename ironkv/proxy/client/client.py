@@ -245,7 +245,7 @@ class ProxyClient(ClientPart):
             # 1. Wait for the application to read its replies. That wait is not the leader's fault.
             if socket.is_slow and socket.must_pause():
                 self._proxy.end_subscribing(self)  # it has neither a subscription nor a waiting SUBSCRIBE
-                self._queue.stuck_at = None
+                self._queue.unserved_since = None
                 if self._client.wave is not None:
                     self._client.wave.restart_deadline()
                 self._backends.pause()

@@ -7,8 +7,8 @@ afterwards, and reads would stop as well. Such a leader therefore stays in offic
 The writes that it has accepted wait for the disks, however long that takes. An entry in the log takes effect
 as soon as the disks work again, so if an LPOP got an error in the meantime, its element would reach nobody.
 
-After `Group.stuck_ms`, new writes get MISCONF with the cause, until an entry is applied again. So a client
-that times out and retries learns the cause, and its write does not happen twice.
+After `Group.log_timeout_ms`, new writes get MISCONF with the cause, until an entry is applied again. So a
+client that times out and retries learns the cause, and its write does not happen twice.
 
 A disk that is merely slow, or that hangs, is no such cause. It may recover at any moment, and MISCONF would
 make the workers of a job queue exit. New writes are held instead (`request_rules.outage`).
@@ -58,7 +58,7 @@ class StuckWrites:
         if cause is None:  # a follower's report may only be late, so the time keeps counting
             return
         group.driver.core.excuse_followers()
-        limit_ms = group.stuck_ms + group.proposals.in_flight.bytes / WRITTEN_PER_MS
+        limit_ms = group.log_timeout_ms + group.proposals.in_flight.bytes / WRITTEN_PER_MS
         if 1000 * (group.cron.now_s - self._since_s) > limit_ms:
             group.write_refusal = OutOfSpace(f"MISCONF {cause}. No write can be stored")
 

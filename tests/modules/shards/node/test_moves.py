@@ -9,7 +9,7 @@ import pytest
 from ironkv.modules.shards.machine import parts
 from ironkv.modules.shards.node import export, gate
 from ironkv.modules.shards.node.messages import Envelope, Heartbeat, MapNews, PartAck, PartOffer
-from ironkv.replication.group import STUCK_MS
+from ironkv.replication.group import LOG_TIMEOUT_MIN_MS
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.slots import slot_of
 from tests.modules.shards.node.virtual import Shard, Shards
@@ -335,7 +335,7 @@ def test_write_that_has_waited_for_a_hanging_disk_moves_with_its_slot(
         assert stored(first) == 1
         source.automatic_disk = False
         writer = source.client().send("SET {a}k new")
-        shards.advance(STUCK_MS + 500)
+        shards.advance(LOG_TIMEOUT_MIN_MS + 500)
         source.automatic_disk = True
         shards.advance(200)
         assert writer.take() == [b"OK"]
