@@ -1,25 +1,7 @@
 """Data directory: used by one process at a time, and by one node of one cluster for its whole life.
 
-DIR/LOCK       locked (flock) by the process that uses the directory, as is the directory itself
-DIR/identity   JSON: format, node, cluster, members, birth (a random id), and addresses if the node joined a
-               running cluster; written once, before anything else
-DIR/identity.moved-N, identity.arriving-N  the identity after and during `ironkv compact --into`
-DIR/journal/   LMDB environment of the log
-DIR/journal.mark  number of the journal's last write (`storage.high_water`)
-DIR/address    where the node last ran (`node.address_check`); optional
-DIR/relocation  JSON: written by `ironkv relocate` (`storage.relocation_record`); optional
-DIR/archives   JSON: how far each archive is uploaded (`storage.archive_marks`); optional
-DIR/archive-evidence  JSON: the proof that each archive holds this log (`storage.archive_evidence`); optional
-DIR/origins    JSON: the points from which the cluster was restored (`storage.origins`); optional
-DIR/skips      the writes that `ironkv skip` has removed from the log (`storage.skips`); optional
-DIR/last-backup  empty; its modification time is that of the cluster's last backup; optional
-DIR/default-maxmemory  a default limit that the data once fit into (`features.memory.default_limit`); optional
-DIR/undo-point  JSON: the flush that can still be undone (`replication.disk.undo_point`); optional
-DIR/recent     JSON: starts and leaders of the last ten minutes (`features.health.recent`); optional
-DIR/refetch    the entry at which the data differed from other nodes' (`disk.state_refetch`); optional
-DIR/ahead      text: the node has committed writes that a leader lacked, and does not start; optional
-DIR/stopped    JSON: why a node of a shard has stopped serving (`modules.shards.node.histories`); optional
-DIR/snapshots/ LMDB environment of the snapshots
+The file `identity` says whose directory it is, and is written before anything else. The log is in `journal/`,
+and the snapshots are in `snapshots/`. docs/internals/data-format.md lists all files.
 """
 
 from __future__ import annotations
@@ -46,6 +28,7 @@ from ironkv.storage.flush import flush, sync_directory, sync_own_name
 log = logging.getLogger(__name__)
 
 FORMAT: Final = 3
+"""Format version of the file `identity`, and of the small files that have no version of their own."""
 MOVED: Final = "identity.moved-"
 ARRIVING: Final = "identity.arriving-"
 """Names of the identity file in the old and the new directory of `ironkv compact --into`, plus a number."""
@@ -94,7 +77,7 @@ class DataDirectory:
 
     def _identify(self, node_id: str, cluster: str) -> None:
         file = self.path / "identity"
-        mine = {"format": FORMAT, "node": node_id, "cluster": cluster}
+        mine = {"node": node_id, "cluster": cluster}
         self.incarnation = secrets.randbits(62)
         """Random ID of this directory. A new ID tells the other nodes that this node has lost its disk."""
         try:
@@ -114,6 +97,7 @@ class DataDirectory:
             raise _damaged_identity(file, error) from error
         if not isinstance(found, dict):
             raise _damaged_identity(file, "it holds no JSON object")
+        check_format(file, found.get("format"), FORMAT)
         for key, value in mine.items():
             if found.get(key) != value:
                 raise FatalError(
@@ -163,6 +147,15 @@ class DataDirectory:
     def close(self) -> None:
         """Unlock the directory for other processes."""
         release(self._locks)
+
+
+def check_format(file: Path, found: object, supported: int) -> None:
+    """Raise FatalError unless the format version that was `found` in a file is the supported one."""
+    if found != supported:
+        raise FatalError(
+            f"{file} has format {found!r}, but this version of IronKV reads format {supported}: "
+            "use the version that wrote this directory"
+        )
 
 
 def _damaged_identity(file: Path, reason: Exception | str) -> FatalError:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.config.settings import Settings, validate
+from ironkv.errors import FatalError
 from ironkv.raft.configuration import Configuration
 from ironkv.replication.members.membership_record import MembershipRecord
 
@@ -36,6 +37,7 @@ def test_record_exists_while_the_settings_lack_a_member(tmp_path: Path) -> None:
     assert not [*tmp_path.iterdir()]
     record.update(members("n1", "n2", "n3"))
     assert json.loads((tmp_path / "data.members" / "record").read_bytes()) == {
+        "format": 1,
         "cluster": "c",
         "members": ["n1", "n2", "n3"],
     }
@@ -43,6 +45,16 @@ def test_record_exists_while_the_settings_lack_a_member(tmp_path: Path) -> None:
     assert MembershipRecord(settings(tmp_path, "n1", "n2", "n3")).others == []
     record.update(members("n1", "n2"))
     assert not (tmp_path / "data.members" / "record").exists()
+
+
+def test_record_without_a_format_is_read_and_an_unknown_format_is_refused(tmp_path: Path) -> None:
+    file = tmp_path / "data.members" / "record"
+    file.parent.mkdir()
+    file.write_text('{"cluster": "c", "members": ["n1", "n2"]}')
+    assert MembershipRecord(settings(tmp_path, "n1")).others == ["n2"]
+    file.write_text('{"format": 2, "cluster": "c", "voters": ["n1", "n2"]}')
+    with pytest.raises(FatalError, match="has format 2, but this version of IronKV reads format 1"):
+        MembershipRecord(settings(tmp_path, "n1"))
 
 
 def test_configuration_of_an_empty_log_changes_no_record(tmp_path: Path) -> None:

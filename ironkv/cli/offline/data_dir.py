@@ -33,7 +33,7 @@ from ironkv.raft.messages import Entry
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.advice import after_damage
-from ironkv.storage.directory import FORMAT, REFETCH_FILE, first_of, locked, refuse_if_moved, release
+from ironkv.storage.directory import FORMAT, REFETCH_FILE, check_format, first_of, locked, refuse_if_moved, release
 from ironkv.storage.integrity_check import check_files
 from ironkv.storage.journal import WAL_FILE, Journal
 from ironkv.storage.origins import Ancestry, read_origins, shown_id
@@ -403,11 +403,7 @@ def _identity(file: Path) -> dict[str, Any]:
         raise FatalError(f"{file} cannot be read: {error}") from error
     if not isinstance(found, dict) or "node" not in found:
         raise FatalError(f"{file} is not an identity file of an IronKV node")
-    if found.get("format") != FORMAT:
-        raise FatalError(
-            f"{file} has format {found.get('format')!r}, but this version of IronKV reads format {FORMAT}: "
-            "use the version that wrote this directory"
-        )
+    check_format(file, found.get("format"), FORMAT)
     return found
 
 

@@ -16,13 +16,18 @@ import json
 import logging
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
+
+from ironkv.storage.directory import check_format
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
     from ironkv.raft.configuration import Configuration
 
 log = logging.getLogger(__name__)
+
+FORMAT: Final = 1
+"""Format version of the file. The record needs its own, because it outlives the directory's `identity`."""
 
 
 class MembershipRecord:
@@ -66,7 +71,7 @@ class MembershipRecord:
             return
         try:
             if members:
-                content = {"cluster": self._cluster, "members": sorted(members)}
+                content = {"format": FORMAT, "cluster": self._cluster, "members": sorted(members)}
                 self.path.parent.mkdir(exist_ok=True)
                 # No fsync, because it could delay the event loop. The next start writes a lost record again.
                 self.path.write_text(json.dumps(content) + "\n")
@@ -84,8 +89,11 @@ class MembershipRecord:
         self._members = members
 
     def _load(self) -> frozenset[str]:
+        """Return the recorded members. Raises FatalError if the record has an unknown format."""
         try:
             content = json.loads(self.path.read_bytes())
+            if "format" in content:  # version 0.10.0 wrote format 1 without this field
+                check_format(self.path, content["format"], FORMAT)
             return frozenset(content["members"]) if content["cluster"] == self._cluster else frozenset()
         except FileNotFoundError:
             return frozenset()

@@ -112,7 +112,13 @@ class Reader:
         self.name = name
         self._file = stream
         self._sum = sha256()
-        if stream.read(len(MAGIC)) != MAGIC:
+        first_line = stream.read(len(MAGIC))
+        if first_line != MAGIC and first_line.startswith(b"IRONKV BACKUP "):
+            raise FatalError(
+                f"{name} has a backup format that this version of IronKV does not know, or is corrupt: use "
+                "the version that wrote the backup"
+            )
+        if first_line != MAGIC:
             raise FatalError(f"{name} is not an IronKV backup: name a file that `ironkv backup` has written")
         self.offset = len(MAGIC)
         """Number of bytes that have been read."""
