@@ -120,3 +120,9 @@ def test_named_source_files_exist() -> None:
         and not any((base / (found[1] + end)).exists() for base in (ROOT, PACKAGE) for end in ("", ".py"))
     ]
     assert not missing
+
+
+def test_first_pages_do_not_lead_to_experimental_features() -> None:
+    experimental = r"\]\([\w./-]*\b(?:shards|search|queries|aggregations|agent)\.md"
+    for page in (ROOT / "README.md", ROOT / "docs/index.md", *(ROOT / "docs/get-started").glob("*.md")):
+        assert not re.findall(experimental, page.read_text()), page

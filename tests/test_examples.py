@@ -50,14 +50,16 @@ def examples(text: str) -> Iterator[tuple[str, str]]:
             yield from (each.partition("\n")[::2] for each in re.split(r"(?m)^\$ ", block)[1:])
 
 
+AGENT = "docs/guides/agent.md"
 PAGES = [
     page.relative_to(ROOT).as_posix()
-    for page in (ROOT / "README.md", *sorted((ROOT / "docs" / "get-started").glob("*.md")))
+    for page in (ROOT / "README.md", *sorted((ROOT / "docs" / "get-started").glob("*.md")), ROOT / AGENT)
     if any(examples(page.read_text()))
 ]
 READING_ORDER = [
     "README.md",
-    *(f"docs/get-started/{name}.md" for name in ("index", "python-tests", "cluster", "agent")),
+    *(f"docs/get-started/{name}.md" for name in ("index", "python-tests", "cluster")),
+    AGENT,
 ]
 GUIDES = [f"docs/guides/{name}.md" for name in ("json", "search", "bloom-filters", "change-feed")]
 """Guides whose examples need only a server. Readers try them on the cluster of the tutorial."""

@@ -17,7 +17,8 @@ Each node serves these metrics at `/metrics` on its HTTP port, in the Prometheus
 
 On Linux, a node also exports the standard `process_*` metrics, so `rate(process_cpu_seconds_total[1m])` is
 the share of one CPU core that the node uses. The metrics `ironkv_shard_*` exist only in a cluster with
-shards. [A proxy](../guides/proxy.md) exports further metrics on its own HTTP port."""
+shards. They and `ironkv_search_*` are [experimental](stability.md#experimental-features).
+[A proxy](../guides/proxy.md) exports further metrics on its own HTTP port."""
 
 
 class EveryFigure(Mapping[str, "EveryFigure"]):

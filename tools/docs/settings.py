@@ -35,7 +35,7 @@ def text() -> str:
             continue
         if line.startswith("["):
             section = line.strip("[]")
-            parts.append(f"## {section}")
+            parts += [f"## {section}", *_paragraphs(comment)]
         elif line:
             key, _, default = line.partition(" = ")
             parts += [f"### `{section}.{key}`", *_paragraphs(comment)]

@@ -84,7 +84,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     starting.add_argument(
         "--shards", type=arguments.integer(1, 100), metavar="N",
-        help="create N shards with --nodes nodes each",
+        help="create N shards with --nodes nodes each (experimental)",
     )  # fmt: skip
     starting.add_argument(
         "--proxy-port", type=arguments.integer(0, 65535), metavar="PORT",

@@ -33,7 +33,15 @@ from ironkv.raft.messages import Entry
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.advice import after_damage
-from ironkv.storage.directory import FORMAT, REFETCH_FILE, check_format, first_of, locked, refuse_if_moved, release
+from ironkv.storage.directory import (
+    FORMAT,
+    REFETCH_FILE,
+    check_format,
+    first_of,
+    locked,
+    refuse_if_moved,
+    release,
+)
 from ironkv.storage.integrity_check import check_files
 from ironkv.storage.journal import WAL_FILE, Journal
 from ironkv.storage.origins import Ancestry, read_origins, shown_id

@@ -14,6 +14,6 @@ SUBCOMMANDS = (
         Heading.MANAGE,
         "shards",
         f"{__name__}.shards",
-        "Show, add or remove shards, or move slots between them",
+        "Show, add or remove shards, or move slots between them (experimental)",
     ),
 )

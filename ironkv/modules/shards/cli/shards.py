@@ -41,7 +41,10 @@ examples:
   ironkv shards disable -h 10.0.0.1              # the last shard becomes a cluster without shards
 
 Each command shows its plan before it changes anything. The cluster moves the slots in the background, so \
-you can interrupt a command and run it again. Without COMMAND, `ironkv shards` shows the status."""
+you can interrupt a command and run it again. Without COMMAND, `ironkv shards` shows the status.
+
+Shards are experimental: their commands and stored formats may change in a minor version. \
+docs/guides/shards.md shows how to export the data."""
 DRY: Final = "dry run: nothing was changed"
 
 
