@@ -10,7 +10,7 @@ from ironkv.errors import FatalError, LeaderLacksWrites
 from ironkv.raft.messages import Append, Message
 from ironkv.replication.peers import wire
 from ironkv.replication.peers.events import LinkEvents
-from ironkv.storage.skips import SkipRecord
+from ironkv.storage.skips import skips_in
 from ironkv.storage.snapshots import transfer
 from ironkv.storage.snapshots.store import Damaged
 from ironkv.system import clock
@@ -124,7 +124,7 @@ class PeerEvents(LinkEvents):
 
         match content:
             case [transfer.SKIPS, bytes(lines)]:
-                group.skips.of_peers[peer] = SkipRecord.decoded(lines)
+                group.skips.of_peers[peer] = frozenset(skips_in(lines))
             case _ if not group.loading:
                 group.scheduler.guard(work)
 

@@ -13,7 +13,7 @@ their records, to detect a skip that was made on only some of them (`divergence.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Set
+from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -28,8 +28,8 @@ SKIPPED: Final = b"skipped "
 """Start of the data of a no-op that replaces a whole entry. The checksum of that entry follows."""
 
 _NAME: Final = re.compile(r"(\d{1,20})-(\d{1,20})-([0-9a-f]{8})-(\d{1,10})", re.ASCII)
-_COMPARED: Final = b" compared"
-"""End of the line of a skip in `SkipRecord.compared`."""
+_LINE_END: Final = b" compared\n"
+"""End of each line of a record. Version 0.10.0 compares only the skips whose lines end like this."""
 _NOTHING: Final = [b"EXEC", 0, [0]]
 """An empty transaction, which replaces a skipped item.
 
@@ -98,61 +98,27 @@ def lines_of(skips: Iterable[Skip]) -> bytes:
 
 
 def skips_in(lines: bytes) -> list[Skip]:
-    """Return the skips that `lines_of` has written."""
+    """Return the skips that `lines_of` or `encode_record` has written."""
     return [skip for skip in map(Skip.named, lines.decode("latin-1").split()) if skip is not None]
 
 
-class SkipRecord(NamedTuple):
-    """The skips that are in effect on one node."""
-
-    skips: frozenset[Skip] = frozenset()
-    compared: frozenset[Skip] = frozenset()
-    """The subset of `skips` that all nodes must have in common.
-
-    The other skips were made by version 0.5.0, which did not send its record to other nodes. A node may have
-    received an entry that was rewritten by such a skip, without having a record of the skip.
-    """
-
-    @classmethod
-    def read(cls, directory: Path) -> SkipRecord:
-        """Return the record of a data directory. Raises OSError."""
-        try:
-            return cls.decoded((directory / FILE).read_bytes())
-        except FileNotFoundError:
-            return cls()
-
-    def write(self, directory: Path) -> None:
-        """Replace the record of a data directory, durably. Raises OSError."""
-        with replacing(directory / FILE) as out:
-            out.write(self.encoded())
-
-    @classmethod
-    def decoded(cls, lines: bytes) -> SkipRecord:
-        marked = b"\n".join(line for line in lines.splitlines() if line.endswith(_COMPARED))
-        return cls(frozenset(skips_in(lines)), frozenset(skips_in(marked)))
-
-    def encoded(self) -> bytes:
-        marked = b"".join(skip.name.encode() + _COMPARED + b"\n" for skip in sorted(self.compared))
-        return lines_of(sorted(self.skips - self.compared)) + marked
-
-    def differences(self, other: SkipRecord) -> frozenset[Skip]:
-        """Return the compared skips that only one of two records has."""
-        return (self.compared - other.skips) | (other.compared - self.skips)
-
-    def without(self, skips: Set[Skip]) -> SkipRecord:
-        return SkipRecord(self.skips - skips, self.compared - skips)
-
-    def adding(self, skips: Set[Skip]) -> SkipRecord:
-        return SkipRecord(self.skips | skips, self.compared | skips)
-
-    def following(self, leader: SkipRecord) -> SkipRecord:
-        """Return this record, changed so that its compared skips agree with the record of the `leader`."""
-        return self.without(self.compared - leader.skips).adding(leader.compared)
+def encode_record(skips: Iterable[Skip]) -> bytes:
+    """Return a node's record of skips, as it is stored and sent to peers. `skips_in` decodes it."""
+    return b"".join(skip.name.encode() + _LINE_END for skip in sorted(skips))
 
 
 def read_skips(directory: Path) -> list[Skip]:
-    """Return the skips that a data directory has recorded. Raises OSError."""
-    return sorted(SkipRecord.read(directory).skips)
+    """Return the skips that a data directory has recorded, in the order of the log. Raises OSError."""
+    try:
+        return sorted(skips_in((directory / FILE).read_bytes()))
+    except FileNotFoundError:
+        return []
+
+
+def write_skips(directory: Path, skips: Iterable[Skip]) -> None:
+    """Replace the record of a data directory, durably. Raises OSError."""
+    with replacing(directory / FILE) as out:
+        out.write(encode_record(skips))
 
 
 def record_skip(directory: Path, skip: Skip) -> None:
@@ -162,6 +128,5 @@ def record_skip(directory: Path, skip: Skip) -> None:
     older skip was then recorded but never carried out, because carrying it out would have changed the
     checksum. The new skip replaces it.
     """
-    record = SkipRecord.read(directory)
-    replaced = {each for each in record.skips if each._replace(item=skip.item) == skip}
-    record.without(replaced).adding({skip}).write(directory)
+    kept = [each for each in read_skips(directory) if each._replace(item=skip.item) != skip]
+    write_skips(directory, [*kept, skip])

@@ -12,7 +12,7 @@ from ironkv.errors import FatalError
 from ironkv.replication.divergence.skip_check import SkipCheck
 from ironkv.storage.codec import checksum_of
 from ironkv.storage.journal import Journal
-from ironkv.storage.skips import FILE, Skip, lines_of, read_skips, record_skip
+from ironkv.storage.skips import Skip, read_skips, record_skip
 from tests.node.virtual import Cluster, Maker
 
 TRIMMED = {"trailing_log_entries": 0, "trailing_log_bytes": 0}
@@ -110,16 +110,6 @@ def test_a_skip_that_was_interrupted_does_not_count(make_cluster: Maker) -> None
     skip_on(cluster, skip, "node1", "node2")
     record_skip(cluster.path / "node3", skip)
     assert served(cluster.boot()) == {"node1": {b"first"}, "node2": {b"first"}}
-
-
-def test_skips_of_the_previous_version_are_not_compared(make_cluster: Maker) -> None:
-    """That version did not pass its record on, so a node that it has replaced has none."""
-    cluster = make_cluster()
-    skip = stopped_after_a_write(cluster)
-    skip_on(cluster, skip, *cluster.names)
-    for name in cluster.names:
-        (cluster.path / name / FILE).write_bytes(b"" if name == "node3" else lines_of([skip]))
-    assert served(cluster.boot()) == {name: {b"first"} for name in cluster.names}
 
 
 def test_peers_that_send_no_record_are_followed(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> None:

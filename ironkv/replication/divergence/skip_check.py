@@ -28,7 +28,7 @@ from ironkv.raft.log import Log
 from ironkv.raft.messages import Append, Message, PreVote, Vote
 from ironkv.replication.disk.persistence import Persistence
 from ironkv.replication.peers.links import Links
-from ironkv.storage.skips import Skip, SkipRecord
+from ironkv.storage.skips import Skip, encode_record, read_skips, write_skips
 from ironkv.storage.snapshots import transfer
 
 log = logging.getLogger(__name__)
@@ -41,12 +41,12 @@ class SkipCheck:
         """Read this node's record. Raises OSError or FatalError."""
         self._links = links
         self._directory = persistence.directory.path
-        self.own = SkipRecord.read(self._directory)
-        self.of_peers: dict[str, SkipRecord] = {}
+        self.own = frozenset(read_skips(self._directory))
+        self.of_peers: dict[str, frozenset[Skip]] = {}
         # The tool records a skip before it changes the journal, and may have been interrupted in between.
-        if undone := {skip for skip in self.own.compared if self._is_undone(skip, persistence)}:
-            self.own = self.own.without(undone)
-            self.own.write(self._directory)
+        if undone := {skip for skip in self.own if self._is_undone(skip, persistence)}:
+            self.own -= undone
+            write_skips(self._directory, self.own)
 
     @staticmethod
     def _is_undone(skip: Skip, persistence: Persistence) -> bool:
@@ -60,12 +60,12 @@ class SkipCheck:
 
     def tell(self, peer: str) -> None:
         """Send this node's record to a peer."""
-        self._links.send_snapshot_part(peer, [transfer.SKIPS, self.own.encoded()])
+        self._links.send_snapshot_part(peer, [transfer.SKIPS, encode_record(self.own)])
 
     def allows(self, peer: str, messages: Sequence[Message], core: RaftCore) -> bool:
         """Return whether the Raft core may get these messages of a peer. Raises FatalError by K2."""
         theirs = self.of_peers[peer]
-        differences = self.own.differences(theirs)
+        differences = self.own ^ theirs
         if not differences:
             return True
         disputed = min((skip.entry for skip in differences if self._has_entry(core.log, skip)), default=0)
@@ -90,18 +90,17 @@ class SkipCheck:
             return entries.term(skip.entry) == skip.term
         return skip.entry < entries.first_index
 
-    def _adopt(self, leader: str, theirs: SkipRecord) -> bool:
+    def _adopt(self, leader: str, theirs: frozenset[Skip]) -> bool:
         """Store the leader's skips (K3). Return False if the disk refuses; the leader then calls again."""
-        record = self.own.following(theirs)
         try:
-            record.write(self._directory)
+            write_skips(self._directory, theirs)
         except OSError as error:
             self._links.refuse(
                 leader,
                 f"its list of the entries that `ironkv skip` has skipped cannot be stored: {error.strerror}",
             )
             return False
-        self.own = record
+        self.own = theirs
         log.info(
             "received from %s the list of Raft log entries that were skipped with `ironkv skip`, and stored "
             "it",

@@ -142,7 +142,7 @@ class Archives(Feature):
             evidence = self._evidence.get(name)
             return None if evidence is None else msgspec.json.encode(evidence)
         if len(args) == 4 and what == b"SKIPS":
-            return lines_of(sorted(self._skips.own.skips))
+            return lines_of(sorted(self._skips.own))
         if len(args) != 5:
             raise CommandSyntaxError
         if what == b"FAILED" and isinstance(client, OwnConnection):
