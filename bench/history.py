@@ -10,7 +10,7 @@ from typing import Final
 
 from bench.machine import ROOT
 
-PREVIOUS_COMMIT: Final = "b618e44386464cfa72586661ca03a23c1d763376"
+PREVIOUS_COMMIT: Final = "f8c094e5342d7191c29a832613555ab2b36ee184"
 """Commit of the previous minor version, which `tests/upgrade/__init__.py` names."""
 
 

@@ -140,22 +140,6 @@ def test_precedence_is_flags_environment_file_default(write: Write) -> None:
     assert settings.server.timeout == 7, "a layer replaces settings, not whole sections"
 
 
-def test_a_removed_setting_is_ignored_with_a_warning(write: Write) -> None:
-    settings = load([write('[server]\non_unknown_outcome = "close"\n')], {})
-    assert settings.ignored == ("server.on_unknown_outcome",)
-    assert load([], {"IRONKV_SERVER_ON_UNKNOWN_OUTCOME": "close"}).ignored == settings.ignored
-
-
-def test_stale_reads_become_the_default_with_a_warning(write: Write) -> None:
-    for settings in (
-        load([write('[raft]\nreads = "stale"\n')], {}),
-        load(["--raft.reads", "stale"], {}),
-        load([], {"IRONKV_RAFT_READS": "stale"}),
-    ):
-        assert (settings.raft.reads, settings.ignored) == ("auto", ("raft.reads=stale",))
-    assert load(["--raft.reads", "lease"], {}).ignored == ()
-
-
 def test_all_flags_are_applied() -> None:
     node = ["--cluster", "--node-id", "node2", "--data-dir", "d", "--log-level", "debug"]
     secret = {"IRONKV_CLUSTER_SECRET": "long enough for one"}

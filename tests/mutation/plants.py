@@ -311,13 +311,6 @@ PLANTS: Final = (
     ),
     # -- the side effects of snapshots, and the default of maxmemory
     Plant(
-        "default maxmemory: a full cache of version 0.7.0 loses it",
-        "features/memory/default_limit.py",
-        "default + PROCESS_BYTES + margin // 8",
-        "default + margin // 8",
-        DEFAULT_LIMIT,
-    ),
-    Plant(
         "write pacing: the leader ignores its own allowance",
         "replication/writes/write_pacing.py",
         "if self._persistence.allowance() <= unapplied:",
@@ -544,7 +537,7 @@ PLANTS: Final = (
     Plant(
         "default maxmemory: a full node loses it at a restart",
         "features/memory/default_limit.py",
-        "COUNTED_OVER_MEASURED * (default + margin) if has_fitted else default",
+        "FAR_ABOVE * (default + margin) if has_fitted else default",
         "default",
         DEFAULT_LIMIT,
     ),
@@ -608,8 +601,8 @@ PLANTS: Final = (
     Plant(
         "relay: an abort is recorded as a switch",
         "modules/migration/commands/follow.py",
-        "    elif keyspace.feature_level >= RECORDED_SWITCH:",
-        "    if keyspace.feature_level >= RECORDED_SWITCH:",
+        "    else:\n        _record_switch(keyspace, names_of(current))",
+        "    _record_switch(keyspace, names_of(current))",
         RELAY,
     ),
     Plant(
@@ -749,15 +742,15 @@ PLANTS: Final = (
     Plant(
         "a stream takes ids below the key of its emptied block",
         "state/types/streams.py",
-        "            self.entries.drop_block_above(id_)\n",
-        "            pass\n",
+        "        self.entries.drop_block_above(id_)\n",
+        "",
         EQUAL_FORMS,
     ),
     Plant(
         "a hash that has had deadlines differs from its loaded form",
         "state/types/field_expiry.py",
-        "if not self.deadlines.by_name and level >= feature_level.EQUAL_AFTER_LOAD:",
-        "if False:",
+        "if not self.deadlines.by_name:\n            return super().set_all",
+        "if False:\n            return super().set_all",
         EQUAL_FORMS,
     ),
     Plant(
@@ -5331,7 +5324,7 @@ PLANTS: Final = (
     Plant(
         "K3: a node does not store its leader's skips",
         "replication/divergence/skip_check.py",
-        "record.write(self._directory)",
+        "write_skips(self._directory, theirs)",
         "pass",
         ("tests/replication/test_skip_check.py",),
     ),

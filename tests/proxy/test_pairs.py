@@ -9,7 +9,6 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.raft.delivery import AWAY_TIMEOUTS
-from ironkv.state.tables import feature_level
 from ironkv.storage.snapshots import transfer
 from tests.modules.shards.node.conftest import shards  # noqa: F401
 from tests.modules.shards.node.virtual import Shard, Shards
@@ -270,40 +269,19 @@ def test_a_slot_moves_while_a_full_shard_frees_expired_keys(
 # -- a held feature level
 
 
-def hold_previous_level(cluster: Cluster) -> None:
-    """Upgrade a cluster from the level of the previous release to this version, and hold the level."""
-    for name in cluster.names:
-        cluster.levels[name] = OLD
-        cluster.crash(name)
-        cluster.boot(name).nodes[name].settings.cluster.hold_feature_level = True
-    cluster.elect()
-    cluster.advance(1_000)
-    assert levels(cluster) == {feature_level.OLDEST_PEER}
-
-
-def test_a_full_node_frees_expired_keys_at_the_previous_level(
-    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    cluster = make_cluster()
-    cluster.levels = dict.fromkeys(cluster.names, feature_level.OLDEST_PEER)
-    assert cluster.boot().elect().client().ask("SET k v") == [b"OK"]
-    hold_previous_level(cluster)
-    leader = cluster.leader()
-    make_full(leader, fill_with_expired_keys(leader, monkeypatch))
-    client = leader.client().send("INCR n")
-    cluster.advance(500)
-    assert client.take() == [1]
-
-
 def test_slots_move_between_a_shard_that_holds_the_level_and_one_that_does_not(shards: Shards) -> None:
-    first = shards.add(1, level=feature_level.OLDEST_PEER)
-    hold_previous_level(first)
-    second = shards.add(1)
+    first = shards.add(1)
+    first.levels["node1"] = NEW
+    first.crash("node1")
+    first.boot().nodes["node1"].settings.cluster.hold_feature_level = True
+    first.elect()
+    first.advance(1_000)
+    second = shards.add(1, level=NEW)
     assert first.ask("SET a 1 EX 100") == [b"OK"]
     for target in (second, first):
         shards.move(A, target)
         assert target.ask("GET a", "EXPIRE a 100 XX") == [b"1", 1]
-    assert (levels(first), levels(second)) == ({feature_level.OLDEST_PEER}, {OLD})
+    assert (levels(first), levels(second)) == ({OLD}, {NEW})
 
 
 def add_node4(cluster: Cluster, level: int, *, holds: bool = False) -> None:

@@ -49,11 +49,7 @@ class Replica:
     def pack(self) -> None:
         keyspace = self.machine.keyspace
         keyspace.pack_oldest()
-        # This file also runs with the package of version 0.9.0, where the method has another name.
-        if hasattr(keyspace, "freeze_down_to"):
-            keyspace.freeze_down_to(0)
-        else:
-            keyspace.compress_down_to(0)
+        keyspace.compress_down_to(0)
 
     def package(self) -> str:
         return ironkv.__file__

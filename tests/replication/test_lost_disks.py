@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.config.settings import Settings
-from ironkv.raft.configuration import Address, Configuration, Members
+from ironkv.raft.configuration import Address, Configuration
 from ironkv.replication.peers import messages, wire
 from ironkv.storage.directory import write_identity
 from tests.node.virtual import Cluster, Maker
@@ -266,27 +266,13 @@ def test_removed_founder_founds_no_cluster_with_nodes_whose_settings_lack_it(mak
     assert not any(node.leading for node in cluster.nodes.values())
 
 
-@pytest.mark.parametrize("upgraded", [False, True])
-def test_second_cluster_of_the_same_name_is_never_merged(
-    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, upgraded: bool
-) -> None:
+def test_second_cluster_of_the_same_name_is_never_merged(make_cluster: Maker) -> None:
     """A node with a lost machine that reaches no other node cannot know that its cluster exists.
 
     The entries of both clusters have the same indexes and terms. If the nodes accepted each other's
-    messages, node1 would keep its own entries and serve a mixture. `upgraded`: an older version founded the
-    cluster and changed its members, so it has no id until its nodes run this version.
+    messages, node1 would keep its own entries and serve a mixture.
     """
-    if upgraded:
-        with monkeypatch.context() as older:
-            older.setattr(Members, "identified", lambda self, configuration: configuration)
-            older.setattr(Members, "needs_id", False)
-            cluster = _grown_from_one(make_cluster)
-        assert {node.links.cluster_id for node in cluster.nodes.values()} == {0}
-        for name in cluster.names:
-            cluster.crash(name)
-        cluster.boot().advance(2000)
-    else:
-        cluster = _grown_from_one(make_cluster)
+    cluster = _grown_from_one(make_cluster)
     (cluster_id,) = {node.links.cluster_id for node in cluster.nodes.values()}
     assert cluster_id
     _lose_disk(cluster, "node1")

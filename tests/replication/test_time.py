@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.state.tables.feature_level import PROPORTIONAL_PURGE
 from ironkv.system.clock import SLOW_RATE
 from tests.node.virtual import STARTED_MS, WALL_MS, Cluster, Maker, VirtualNode
 
@@ -280,12 +279,9 @@ def test_many_keys_that_expire_at_once_are_deleted_soon(make_cluster: Maker) -> 
     assert [len(node.keyspace.database(0)) for node in cluster.nodes.values()] == [0, 0, 0]
 
 
-@pytest.mark.parametrize("level", [PROPORTIONAL_PURGE - 1, PROPORTIONAL_PURGE])
-def test_large_batches_delete_more_expired_keys_than_they_add(make_cluster: Maker, level: int) -> None:
+def test_large_batches_delete_more_expired_keys_than_they_add(make_cluster: Maker) -> None:
     """When entries added more keys than they deleted, expired keys once accumulated without end."""
-    cluster = make_cluster()
-    cluster.levels = dict.fromkeys(cluster.names, level)
-    cluster.boot()
+    cluster = make_cluster().boot()
     leader = cluster.elect()
     client = leader.client()
     client.ask(*[f"SET k{n} v PX 100" for n in range(12_000)])

@@ -2,12 +2,11 @@
 
     test_data_directories   the present code reads directories, a backup and an archive of that version
     test_refusals           it refuses older data that it would replay with another result
-    test_remedy             such data loads once version 0.6.0 has taken a snapshot of it
+    test_remedy             a cluster of an older version gets here through the previous version
     test_acl_names          both versions agree about each ACL rule that a leader logs
     test_one_log            both versions apply a random log with equal replies and states
     test_rolling_upgrade    the nodes of a running cluster are upgraded one by one (nightly)
     test_rollback           they are upgraded and taken back while the feature level is held (nightly)
-    test_full_cache         a full cache keeps its limit when the meaning of `maxmemory` changes (nightly)
     record                  writes those directories; it runs with the previous version's package
 
 After a release, name it below and its commit in `bench/history.py`, adapt the imports of `record`, and run
@@ -23,22 +22,12 @@ import pytest
 
 from bench import history
 
-PREVIOUS_VERSION: Final = "0.9.0"
+PREVIOUS_VERSION: Final = "0.10.0"
 PREVIOUS_COMMIT: Final = history.PREVIOUS_COMMIT
-PREVIOUS_LEVEL: Final = 5
+PREVIOUS_LEVEL: Final = 6
 """Highest feature level of the previous version."""
 RECORDING: Final = Path(__file__).with_name(f"written-by-{PREVIOUS_VERSION}.tar.xz")
 """Data directories, each with the file `NAME.digests` beside it: the digest after each entry, one a line."""
-OLDER_RECORDINGS: Final = [
-    Path(__file__).with_name(f"written-by-{old}.tar.xz") for old in ("0.8.0", "0.7.0", "0.6.0")
-]
-"""The same directories from earlier versions with the same feature level. They must still load."""
-TOO_OLD_RECORDING: Final = Path(__file__).with_name("written-by-0.4.0.tar.xz")
-"""Directories of three nodes of version 0.4.0, whose log has `HSET hash a 1` before its first feature level.
-
-That version logged the level a moment after the first election. For this recording, the moment was extended
-until the write had arrived. An XADD follows at level 4. Node 3 was killed.
-"""
 
 
 def unpack_recording(recording: Path, directory: Path) -> Path:

@@ -108,14 +108,11 @@ ACL SETUSER reader on >secret %R~text &news +@read (~queue:* +lpush)
 ACL SETUSER gone on nopass
 ACL DELUSER gone
 CONFIG SET zset-max-listpack-entries 100
-IRONKV REFUSE-SCRIPT {"a" * 40} "a crash"
 """
-ONCE = f"""
+ONCE = """
 FT.CREATE names ON HASH PREFIX 1 hash SCHEMA name TAG
 CHANGEFEED CREATE changes PREFIX hash MAXLEN 100 VALUES 1000
 CONFIG SET notify-keyspace-events Kg
-IRONKV REFUSE-SCRIPT {"b" * 40} "another crash"
-IRONKV ALLOW-SCRIPT {"b" * 40}
 """
 
 

@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.state.commands.acl.rules import applied, level_of
-from ironkv.state.tables.users import User
+from ironkv.state.commands.acl.rules import level_of
 from ironkv.testing import surroundings
 from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_LEVEL, environment_of
 
@@ -47,8 +46,3 @@ def test_a_rule_that_the_previous_version_refuses_is_not_logged(tmp_path: Path) 
     by_earlier = accepted({**present, **environment_of(PREVIOUS_COMMIT, tmp_path)}, accepted(present))
     logged = {rule for rule in accepted(present, by_earlier) if level_of([rule.encode()]) <= level}
     assert logged == by_earlier, "a new row needs `level=`, and a removed one belongs in ABSENT"
-
-
-def test_a_replay_keeps_the_revocation_that_version_0_5_0_has_logged_too_early() -> None:
-    assert level_of([b"-ironkv|relay"]) == 5
-    assert applied(User(b"u"), b"-ironkv|relay", 4).root.commands == (b"-ironkv|relay",)

@@ -19,16 +19,16 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace, encode_globals
 from ironkv.state.tables import feature_level
 from tests.node.virtual import Maker
-from tests.upgrade import OLDER_RECORDINGS, PREVIOUS_LEVEL, RECORDING, unpack_recording
+from tests.upgrade import PREVIOUS_LEVEL, RECORDING, unpack_recording
 
 MEMBERS = ("node1", "node2", "node3")
 """Directories of one cluster. The last node was killed, and the others were stopped."""
 SHARDS = ("shard1", "shard2")
 
 
-@pytest.fixture(scope="module", params=[RECORDING, *OLDER_RECORDINGS], ids=lambda path: path.name)
-def recorded(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return unpack_recording(request.param, tmp_path_factory.mktemp("recorded"))
+@pytest.fixture(scope="module")
+def recorded(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return unpack_recording(RECORDING, tmp_path_factory.mktemp("recorded"))
 
 
 def digests_of(recorded: Path, name: str) -> list[str]:
@@ -66,7 +66,7 @@ def test_recording_has_all_tables_of_the_earlier_version(recorded: Path) -> None
                 machine.apply(entry)
                 tables.update(unpack(encode_globals(machine.keyspace)))
     assert tables >= {
-        b"scripts", b"evaluated", b"libraries", b"thresholds", b"users", b"refused scripts",
+        b"scripts", b"evaluated", b"libraries", b"thresholds", b"users",
         b"feature level", b"migration", b"sessions", b"sharding",
     }  # fmt: skip
 

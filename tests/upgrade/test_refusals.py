@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import shutil
 from contextlib import closing
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.errors import FatalError
 from ironkv.message_pack import pack
 from ironkv.raft.messages import BATCH, Entry
@@ -19,9 +17,8 @@ from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import OLDEST
 from ironkv.storage.journal import Journal
 from tests.node.virtual import Cluster, Maker
-from tests.upgrade import TOO_OLD_RECORDING, unpack_recording
 
-REMEDY = r"Run version 0\.6\.0 on all nodes, take a snapshot on each node \(SAVE\)"
+REMEDY = r"Run version 0\.10\.0 .* take a snapshot on each node \(SAVE\)"
 RAISE = [b"EFFECTS", [[b"FEATURE-LEVEL", OLDEST]]]
 RAISE_TOO_LITTLE = [b"EFFECTS", [[b"FEATURE-LEVEL", OLDEST - 1]]]
 WRITE = [b"SET", b"k", b"v"]
@@ -106,17 +103,3 @@ def test_a_new_leader_has_the_level_in_its_batch_before_its_features_act(make_cl
     cluster.automatic_disk = True
     cluster.elect()
     assert [item.write[1][0][0] for item in items] == [b"FEATURE-LEVEL"]
-
-
-@pytest.mark.system
-@pytest.mark.parametrize("name", ["node1", "node3"], ids=["stopped", "killed"])
-def test_a_directory_of_version_0_4_0_is_refused(tmp_path: Path, make_cluster: Maker, name: str) -> None:
-    unpack_recording(TOO_OLD_RECORDING, tmp_path / "recorded")
-    cluster = make_cluster()
-    shutil.copytree(tmp_path / "recorded" / name, cluster.path / name)
-    with pytest.raises(FatalError, match=REMEDY) as refusal:
-        cluster.boot(name)
-    assert "ironkv skip" not in str(refusal.value)
-    assert "start the node empty" not in str(refusal.value)
-    with OfflineNode(tmp_path / "recorded" / name) as node, pytest.raises(FatalError, match=REMEDY):
-        node.state(2)

@@ -1,83 +1,163 @@
-"""Directories of version 0.4.0 are refused, and load once version 0.6.0 has taken a snapshot."""
+"""A cluster of version 0.9.0 gets to this version through 0.10.0, as docs/guides/upgrade.md says."""
 
 from __future__ import annotations
 
 import hashlib
 import json
-import shutil
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import closing
 from pathlib import Path
+from typing import Final
 
 import pytest
 
-from ironkv.state.tables.feature_level import LEVEL
+from ironkv.admin.client.connection import Reply
+from ironkv.modules.archive.store.bucket import Bucket
+from ironkv.modules.archive.store.catalog import Catalog
+from ironkv.modules.archive.store.objects import Archive
+from ironkv.state.tables.feature_level import OLDEST
+from ironkv.storage.journal import Journal
 from ironkv.testing import TIMEOUT, Cluster, Node, surroundings, wait_for
 from tests.cluster.conftest import CALM
-from tests.upgrade import TOO_OLD_RECORDING, environment_of, unpack_recording
+from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_VERSION, environment_of
+from tests.upgrade.test_rolling_upgrade import levels, make_leader
 
 pytestmark = pytest.mark.system
 
-REMEDY = "Run version 0.6.0 on all nodes"
-REMEDY_COMMIT = "373679dc2c1c2aa57b694f669b71f578689d00d5"
-"""The commit of version 0.6.0."""
-SETTINGS = {**CALM, "cluster": {"name": "c"}}
+Environment = Mapping[str, str]
+
+OLD_COMMIT: Final = "b618e44386464cfa72586661ca03a23c1d763376"
+"""The commit of version 0.9.0, which has feature level 5."""
+REMEDY: Final = f"Run version {PREVIOUS_VERSION} (Git commit {PREVIOUS_COMMIT[:8]}) on all nodes"
 
 
-def hashes_of(directory: Path) -> dict[Path, bytes]:
-    """Return a hash of each file that holds the log or a snapshot."""
-    files = [*directory.rglob("data.mdb"), *directory.rglob("wal")]
-    return {file: hashlib.sha256(file.read_bytes()).digest() for file in files}
+class Story:
+    """A cluster of version 0.9.0 with an archive, and the steps of its operator."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.old = {**surroundings(), **environment_of(OLD_COMMIT, folder)}
+        self.previous = {**surroundings(), **environment_of(PREVIOUS_COMMIT, folder)}
+        self.present = surroundings()
+        (folder / "archive").mkdir()
+        self.archive = (folder / "archive").as_uri()
+        settings = {**CALM, "archive": {"url": self.archive}, "snapshot": {"retain": 2}}
+        self.cluster = Cluster(parent=folder, settings=settings, environment=self.old)
+
+    def catalog(self) -> Catalog:
+        return Archive(Bucket(self.archive)).catalog()
+
+    def tool(self, version: Environment, *words: str) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-m", "ironkv.cli", *words]
+        return subprocess.run(command, cwd=self.folder, env=version, capture_output=True, text=True)
+
+    def install(self, node: Node, version: Environment) -> None:
+        node.stop()
+        node.environment = version
+        self.cluster.start()
+
+    def require_refusal(self, node: Node) -> None:
+        """Check that this version refuses a stopped node's directory, and leaves its data unchanged."""
+        before = contents_of(node.data_dir)
+        version = node.environment
+        logged = len(node.log_path.read_text())
+        node.environment = self.present
+        node.start()
+        assert node.exit_status(TIMEOUT) != 0
+        complaint = node.log_path.read_text()[logged:]
+        assert REMEDY in complaint
+        assert "ironkv skip" not in complaint, "skipping the entry would lose acknowledged writes"
+        assert "start the node empty" not in complaint
+        assert contents_of(node.data_dir) == before
+        node.environment = version
 
 
-def call(node: Node, *command: str) -> object:
-    with node.connect() as client:
+def contents_of(directory: Path) -> tuple[object, ...]:
+    """Return the vote, the entries and a hash of each of LMDB's files.
+
+    The bytes of the write-ahead log are left out, because every start after a crash writes its records again.
+    """
+    hashes = {file: hashlib.sha256(file.read_bytes()).digest() for file in directory.rglob("data.mdb")}
+    with closing(Journal(directory / "journal", readonly=True)) as journal:
+        return journal.hard, [*journal.replay()], hashes
+
+
+def call(node: Node, *command: str) -> Reply:
+    with node.connect(TIMEOUT) as client:
         return client.call(*command)
 
 
-def verified_digest(node: Node, environment: Mapping[str, str]) -> str:
-    """Return the digest that the version in this environment computes for a stopped node."""
-    command = [sys.executable, "-m", "ironkv.cli", "verify", "--json", node.data_dir]
-    (found,) = json.loads(subprocess.check_output(command, cwd=node.data_dir, env=environment))["directories"]
-    return str(found["digest"])
+@pytest.fixture
+def story(tmp_path: Path) -> Iterator[Story]:
+    story = Story(tmp_path)
+    with story.cluster:
+        story.cluster.write("HSET", "hash", "a", "1")
+        wait_for(lambda: story.catalog().ranges, "the archive has its first snapshot")
+        story.cluster.wait_until_level()
+        yield story
 
 
-def test_data_of_an_older_version_loads_after_the_remedy(tmp_path: Path) -> None:
-    """Node 3 is down during the remedy, so version 0.6.0 keeps writing at feature level 4."""
-    recorded = unpack_recording(TOO_OLD_RECORDING, tmp_path / "recorded")
-    previous = {**surroundings(), **environment_of(REMEDY_COMMIT, tmp_path)}
-    cluster = Cluster(parent=tmp_path, settings=SETTINGS)
-    first, second, third = cluster.nodes
-    try:
-        for node in cluster.nodes:
-            shutil.copytree(recorded / node.id, node.data_dir, dirs_exist_ok=True)
-        before = hashes_of(first.data_dir)
-        first.start()
-        assert first.exit_status(TIMEOUT) != 0
-        assert REMEDY in first.log_tail()
-        assert hashes_of(first.data_dir) == before
+def test_old_data_is_refused_and_stays_untouched(story: Story) -> None:
+    cluster = story.cluster
+    with_snapshot, stopped, killed = cluster.nodes
+    call(with_snapshot, "SAVE")
+    assert story.tool(story.old, "backup", "-p", str(stopped.port), "backup").returncode == 0
+    killed.kill()
+    cluster.stop()
+    for node in cluster.nodes:
+        story.require_refusal(node)
+    into = ["--cluster", "new", "--into", "node1=restored"]
+    for words in (
+        ["dump", str(stopped.data_dir)],
+        ["compact", str(with_snapshot.data_dir)],
+        ["verify", str(killed.data_dir)],
+        ["restore", "backup", *into],
+        ["restore", story.archive, *into],
+    ):
+        result = story.tool(story.present, *words)
+        assert result.returncode != 0, words
+        assert REMEDY in " ".join((result.stdout + result.stderr).split()), words
+    cluster.start()
+    assert cluster.write("HGET", "hash", "a") == b"1"
 
-        for node in (first, second):
-            node.environment = previous
-            node.start()
-        leader = cluster.wait_for_leader()
-        cluster.write("SET", "before", "1")
-        for node in (first, second):
-            call(node, "GET", "before")
-            call(node, "SAVE")
-        cluster.write("HSET", "hash", "b", "2")
-        assert b"raft_feature_level:4" in call(leader, "INFO", "raft")
-        cluster.stop()
-        assert verified_digest(leader, surroundings()) == verified_digest(leader, previous)
 
-        shutil.rmtree(third.data_dir)  # as an empty member, it must get a snapshot instead of the old entries
-        for node in cluster.nodes:
-            node.environment = surroundings()
-        cluster.start()
-        for node in cluster.nodes:
-            assert call(node, "HMGET", "hash", "a", "b") == [b"1", b"2"]
-        newest = f"raft_feature_level:{LEVEL}".encode()
-        wait_for(lambda: newest in cluster.write("INFO", "raft"), "all members have agreed to the level")
-    finally:
-        cluster.close()
+def test_cluster_with_old_entries_in_its_log_and_its_archive(story: Story) -> None:
+    cluster = story.cluster
+    call(cluster.nodes[1], "SAVE")  # this node keeps the old snapshot as its second newest
+    for node in cluster.nodes:
+        story.install(node, story.previous)
+    wait_for(lambda: levels(cluster) == {str(OLDEST)}, "the level has risen")
+    cluster.write("HSET", "hash", "b", "2")
+    cluster.wait_until_level()
+    cluster.nodes[0].stop()
+    story.require_refusal(cluster.nodes[0])  # without a snapshot, it would have to replay the old entries
+    cluster.start()
+
+    for node in cluster.nodes:
+        call(node, "SAVE")
+    cluster.nodes[1].stop()
+    for command in ("verify", "dump"):
+        result = story.tool(story.present, command, str(cluster.nodes[1].data_dir))
+        assert result.returncode == 0, result.stdout + result.stderr
+    cluster.start()
+    for node in cluster.nodes:
+        story.install(node, {**story.present, "IRONKV_ARCHIVE_SNAPSHOT_EVERY_S": "1"})
+        make_leader(cluster, node)
+        cluster.write("HINCRBY", "hash", "c", "1")
+
+    # The leader's journal began at entry 1, but a new member must get the snapshot instead.
+    newcomer = cluster.newcomer("node4", by=cluster.wait_for_leader())
+    newcomer.environment = story.present
+    cluster.nodes.append(newcomer)
+    cluster.start()
+    assert call(newcomer, "HMGET", "hash", "a", "b", "c") == [b"1", b"2", b"3"]
+
+    wait_for(lambda: len(story.catalog().ranges[-1].snapshots) > 1, "the archive has a new snapshot")
+    cluster.stop()
+    verified = story.tool(story.present, "archive", "verify", "--json", story.archive)
+    assert verified.returncode == 0, verified.stdout + verified.stderr
+    facts = json.loads(verified.stdout)
+    assert facts["keys"] == 1
+    assert facts["too_old_until"] == story.catalog().ranges[-1].snapshots[1].point.entry

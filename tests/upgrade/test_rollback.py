@@ -183,6 +183,7 @@ def test_rollback_loses_no_write_and_causes_no_error(tmp_path: Path, previous: E
             subprocess.run(verify, env=previous, cwd=tmp_path, check=True)
 
 
+@pytest.mark.skipif(feature_level.LEVEL == PREVIOUS_LEVEL, reason="this version does not raise the level")
 def test_the_level_rises_when_the_only_hold_is_released(tmp_path: Path, previous: Environment) -> None:
     with Cluster(parent=tmp_path, settings={**SETTINGS, **VERY_CALM}, environment=previous) as cluster:
         first, *others = cluster.nodes

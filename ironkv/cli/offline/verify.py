@@ -26,6 +26,7 @@ from ironkv.cli.offline.skip import skipped_checksum
 from ironkv.cli.output import Report, as_json, counted, out, styled
 from ironkv.errors import FatalError
 from ironkv.state.keyspace import slot_codec
+from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.skips import read_skips
 
 EPILOG = """\
@@ -245,6 +246,10 @@ def _check_older_snapshots(node: OfflineNode, found: Findings, report: Report) -
             for done in node.snapshots.verify_decoded(manifest):
                 report(f"snapshot {manifest.index} of {found.node}", done)
             found.checked_snapshots += 1
+        except TooOld:  # the node needs only its newest snapshot, and this one is not corrupt
+            found.notes.append(
+                f"snapshot {manifest.index} is not verified: only an older version can read it"
+            )
         except FatalError as fault:
             found.problems.append(str(fault))
     if node.snapshots is not None:

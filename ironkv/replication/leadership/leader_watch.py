@@ -96,7 +96,7 @@ class LeaderWatch:
             self._channel.send(peer, [messages.LEADER, term, leader, self.commit_wait_ms])
 
     def _on_answer(self, peer: str, message: messages.Message) -> None:
-        _, term, leader, wait_ms, *_ = [*message, 0]  # version 0.9.0 sends no commit wait
+        _, term, leader, wait_ms, *_ = message
         if type(leader) is not str or not leader.isprintable():
             raise TypeError("the id of a leader must be one line of text")
         own_term, own_leader = self._known()

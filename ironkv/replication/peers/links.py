@@ -912,7 +912,7 @@ class PeerLink(asyncio.Protocol):
             )
         if hello.feature_level < OLDEST_PEER:
             raise wire.WireError(
-                f"it supports only feature level {hello.feature_level}: upgrade it to version 0.6.0 first"
+                f"it supports only feature level {hello.feature_level}: upgrade it to version 0.10.0 first"
             )
         if self._is_of_shard(hello):
             self._check_shard()

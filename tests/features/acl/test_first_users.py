@@ -141,7 +141,7 @@ EVENTS = "IRONKV CONFIG notify-keyspace-events KA"
 LIMITS = "IRONKV THRESHOLDS hash-max-listpack-entries 1"
 
 
-@pytest.mark.parametrize("request_", [FOLLOW, EVENTS, LIMITS, "IRONKV ALLOW-SCRIPT 0"])
+@pytest.mark.parametrize("request_", [FOLLOW, EVENTS, LIMITS])
 def test_rights_to_data_do_not_allow_administration(request_: str) -> None:
     assert not is_allowed("+@read +@write +@scripting", request_)
     assert not is_allowed("+@all -@write", request_)

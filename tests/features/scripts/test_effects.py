@@ -62,17 +62,6 @@ def test_script_flush_in_a_transaction_with_a_script_is_replicated(
     assert all(sha not in node.keyspace.tables.scripts.texts for node in cluster.nodes.values())
 
 
-def test_allow_script_in_a_transaction_with_a_script_is_replicated(
-    cluster: Cluster, leader: VirtualNode
-) -> None:
-    client = leader.client()
-    sha = "0" * 40
-    assert ask(client, ["IRONKV", "REFUSE-SCRIPT", sha, "why"]) == [b"OK"]
-    ask(client, ["MULTI"], ["IRONKV", "ALLOW-SCRIPT", sha], ["EVAL", "return 1", "0"], ["EXEC"])
-    cluster.advance(200)
-    assert not any(node.keyspace.tables.refused_scripts.refused for node in cluster.nodes.values())
-
-
 def test_key_persisted_by_a_script_does_not_expire(cluster: Cluster, leader: VirtualNode) -> None:
     client = leader.client()
     client.ask("SET k v PX 4000")

@@ -440,6 +440,11 @@ def _verify(
             ages[f"{name}_age_seconds"] = round(listed_s - point.time_ms / 1000, 3)
     if not options.json:
         _print_flaws(catalog, problems)
+        if verdict.too_old_until:
+            line(
+                f"not verified: only an older version of IronKV can restore a time before "
+                f"{verdict.too_old_until} (docs/guides/upgrade.md#data-of-older-versions)"
+            )
         if problems or manifest is None:
             line(f"{url}: {counted(len(problems), 'problem')}")
         else:
@@ -454,7 +459,10 @@ def _verify(
     state = (
         {"index": manifest.index, "keys": manifest.keys, "digest": manifest.digest.hex()} if manifest else {}
     )
-    return {**_facts(archive, catalog, problems), "compared": verdict.compared, **state, **ages}, is_shard
+    replays = {"compared": verdict.compared}
+    if verdict.too_old_until:
+        replays["too_old_until"] = verdict.too_old_until.entry
+    return {**_facts(archive, catalog, problems), **replays, **state, **ages}, is_shard
 
 
 def _divergence(archive: Archive, catalog: Catalog) -> list[str]:

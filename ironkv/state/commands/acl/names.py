@@ -27,7 +27,7 @@ _ABSENT: Final = b"""
     ft.cursor ft.cursor|del ft.cursor|read ft.debug ft.del ft.dictadd ft.dictdel ft.dictdump ft.drop
     ft.explain ft.explaincli ft.get ft.hybrid ft.mget ft.profile ft.spellcheck ft.sugadd ft.sugdel
     ft.sugget ft.suglen ft.synadd ft.syndump ft.synupdate bf.load ironkv|refused-scripts
-    ironkv|feed-count
+    ironkv|feed-count ironkv|refuse-script ironkv|allow-script
 """
 ABSENT: Final = frozenset(_ABSENT.split())
 """Commands and categories of Redis 8.8 and Valkey 9.1 that the command table may lack.
@@ -67,4 +67,4 @@ def is_absent(name: bytes, level: int) -> bool:
     if prefix is None:
         return False
     levels = (row.level for known, row in TABLE.items() if known.startswith(prefix))
-    return not any(type(each) is int and 0 < each <= level for each in levels)
+    return not any(type(each) is int and each <= level for each in levels)

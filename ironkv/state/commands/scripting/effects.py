@@ -23,7 +23,7 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.table import Handler, command_named, logged_handler
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.feature_level import check_supported
+from ironkv.state.tables.feature_level import OLDEST, check_supported
 from ironkv.state.tables.libraries import Library
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.users import User
@@ -151,7 +151,7 @@ def add_libraries(db: Database, libraries: Sequence[Library], *, flush: bool) ->
 
 def _raise_feature_level(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply [FEATURE-LEVEL, number]. Raises FatalError if this node does not support it."""
-    check_supported(item[1])
+    check_supported(item[1], OLDEST)
     db.keyspace.feature_level = max(db.keyspace.feature_level, item[1])
     return OK
 
