@@ -34,8 +34,8 @@ HARD_FORMAT: Final = 2
 HARD_WITH_WAL: Final = 4
 """Format number of the term-and-vote record while the write-ahead log may have newer writes than LMDB.
 
-Old versions of IronKV do not know the write-ahead log, and would silently lose those writes. They do not know
-this format number either, and so refuse to start.
+A clean shutdown moves those writes into LMDB, and stores `HARD_FORMAT` again. So the number tells the next
+start whether a missing write-ahead log means that writes are lost.
 """
 WAL_FORMAT: Final = 1
 BASE_FORMAT: Final = 1

@@ -213,8 +213,8 @@ def test_tools_read_the_write_ahead_log(journal: Journal, tmp_path: Path) -> Non
     assert (reader.term(3), reader.last_index, reader.hard) == (1, 3, codec.Hard(1, "n1"))
 
 
-def test_older_versions_refuse_a_directory_until_a_clean_stop(journal: Journal, tmp_path: Path) -> None:
-    """Older versions read formats 1 and 2. They would not find the entries of the write-ahead log."""
+def test_the_journal_needs_its_wal_until_a_clean_stop(journal: Journal, tmp_path: Path) -> None:
+    """The format of the hard state says whether the write-ahead log may have entries that LMDB lacks."""
     journal.close()
     assert stored_hard(tmp_path)[4] == codec.HARD_WITH_WAL
     again = Journal(tmp_path / "journal", MAP, write_ahead=True)
