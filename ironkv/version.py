@@ -20,7 +20,7 @@ SHORT_DIGITS: Final = 7
 
 @cache
 def full_version() -> str:
-    """Return version and commit, such as `0.2.0+3f2a9c1`, or only the version if the commit is unknown.
+    """Return version and commit, such as `1.0.0+3f2a9c1`, or only the version if the commit is unknown.
 
     The result is cached. So a running node keeps reporting its own version after a newer one has been
     installed.

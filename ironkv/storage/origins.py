@@ -46,7 +46,7 @@ class Ancestry(msgspec.Struct, frozen=True):
     """Id of a cluster, and its origins, the nearest one first."""
 
     cluster_id: str = ""
-    """Empty if it is unknown, as in the backup of a single node of version 0.3."""
+    """Empty if it is unknown."""
     origins: tuple[Origin, ...] = ()
 
     def continued_at(self, entry: int, time_ms: int) -> tuple[Origin, ...]:

@@ -16,7 +16,7 @@ from ironkv.cli.online import disk
 
 GIB = 1 << 30
 INFO = {
-    "ironkv_version": "0.2.0+3f2a9c1", "raft_role": "follower", "raft_leader": "node1", "raft_term": "3",
+    "ironkv_version": "1.0.0+3f2a9c1", "raft_role": "follower", "raft_leader": "node1", "raft_term": "3",
     "connected_clients": "10", "maxclients": "10000", "used_memory_rss": str(GIB),
     "total_system_memory": str(8 * GIB), "ironkv_snapshot_bytes": str(GIB),
     "host_clock_usec": "1000000000", "host_clock_source": "tsc", "host_clock_may_stop": "0",
@@ -136,7 +136,7 @@ def test_healthy_cluster_has_no_findings() -> None:
 @pytest.mark.parametrize(
     ("facts", "level", "subject", "said"),
     [
-        ({"ironkv_version": "0.2.0+77b01de"}, Level.WARNING, "versions", "0.2.0+77b01de on node2"),
+        ({"ironkv_version": "1.0.0+77b01de"}, Level.WARNING, "versions", "1.0.0+77b01de on node2"),
         (
             {"raft.election_timeout_ms": "2000"},
             Level.TROUBLE,

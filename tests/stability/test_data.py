@@ -31,7 +31,7 @@ pytestmark = pytest.mark.system
 VERSIONS: Final = sorted(
     path.name.removeprefix("written-by-").removesuffix(".tar.xz") for path in FOLDER.glob("written-by-*")
 )
-TABLES_WITHOUT_PROMISE: Final = {"indexes", "sharding", "former_sharding", "refused_scripts"}
+TABLES_WITHOUT_PROMISE: Final = {"indexes", "sharding", "former_sharding"}
 """The tables of the experimental modules, and a table that no version 1.x can fill."""
 ENCODINGS: Final = {
     "string int", "string embstr", "string raw", "list listpack", "list quicklist",

@@ -113,14 +113,13 @@ class MemberHealth:
             group.channel.send(peer, [messages.PRESENT, self.is_ready, group.machine.applied, *ports])
 
     def _on_message(self, peer: str, message: Message) -> None:
-        _, is_ready, applied, tls_port, *more = message
-        if (type(is_ready), type(applied), type(tls_port)) != (bool, int, int):
-            raise TypeError("a beat consists of a boolean and two integers")
+        _, is_ready, applied, tls_port, http_port, *_ = message
+        if (type(is_ready), type(applied), type(tls_port), type(http_port)) != (bool, int, int, int):
+            raise TypeError("a beat consists of a boolean and three integers")
         is_first = peer not in self._beats
         self._beats[peer] = _Beat(is_ready, applied)
         self._group.address_book.learn_tls_port(peer, tls_port)
-        if more and type(more[0]) is int:  # version 0.9 does not send its HTTP port
-            self._group.address_book.http_ports[peer] = more[0]
+        self._group.address_book.http_ports[peer] = http_port
         if is_first:  # the peer may have just started, and should not have to wait for this node's next beat
             self._send(peer)
 

@@ -82,7 +82,7 @@ class ReplaySection(NamedTuple):
 
     def ancestry(self) -> Ancestry:
         """Return the ancestry of the cluster whose log this is. Raises FatalError, OSError."""
-        if self.archive is not None:  # the snapshots of version 0.3 name no cluster id of a single node
+        if self.archive is not None:
             return self.archive.ancestry()
         if isinstance(self.start, OfflineNode):
             return self.start.ancestry()

@@ -135,7 +135,7 @@ def read_histories(root: Bucket, identities: Keys = ()) -> list[History]:
     for name, cluster_id in listing.shards if found else ():
         archive = Archive(Bucket(folder_of(root.url, name, cluster_id)), identities=identities)
         for folder in (ShardFolder(name, *each) for each in _histories_in(archive, archive.catalog())):
-            # Version 0.3 has recorded no map, and had only one history. A folder of an unknown map goes to
+            # A folder that records no map goes to the oldest history. A folder of an unknown map goes to
             # the newest history, whose restore then names it instead of silently passing over its writes.
             map_id = _map_id(folder.archive)
             owner = by_map.get(map_id, found[-1]) if map_id else found[0]

@@ -86,6 +86,6 @@ def _standing_at(folder: Folder, snapshot: Snapshot) -> _Standing:
         )
     if (history := sharding.history_of(sharding.token)) is not None:
         return _Standing(history.place, history.began_ms, True, sharding.map.id, folder)
-    # The original log of a shard has no record, and version 0.3 has made none for a rejoin either. But each
-    # such log began with the newest map, and its first snapshot was uploaded after the previous log stopped.
+    # The original log of a shard has no record. But it began with the newest map, and its first snapshot was
+    # uploaded after any previous log had stopped.
     return _Standing(sharding.map.version, reader.header.made_ms, snapshot.is_start, sharding.map.id, folder)
