@@ -153,6 +153,27 @@ def test_a_deposed_leader_begins_no_subscription(proxy: VirtualProxy, app: Appli
     assert app.take() == [[b"subscribe", b"b", 2]]
 
 
+@pytest.mark.parametrize(
+    ("change", "expected"), [("UNSUBSCRIBE a", [b"1", 0]), ("SUBSCRIBE b", [2, b"1"])], ids=["end", "begin"]
+)
+def test_a_leader_that_has_stepped_down_changes_no_subscription(
+    proxy: VirtualProxy, app: Application, change: str, expected: list[Any]
+) -> None:
+    """That node lacks the messages of the next leader, which another proxy has found first."""
+    cluster = proxy.cluster
+    app.ask("SUBSCRIBE a")
+    other = VirtualProxy(cluster)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(proxy.proxy.shards.first.tracker, "choose_leader", lambda changed: None)
+        cluster.isolate("node2")
+        cluster.advance(1_500)
+        assert not cluster.nodes["node2"].leading
+        assert len(other.client().ask("PUBLISH a 1", "PUBLISH b 2")) == 2
+        app.send(change)
+    cluster.advance(1_000)
+    assert texts(app) == expected
+
+
 def test_a_resumed_subscriber_gets_nothing_that_its_user_may_no_longer_read(
     proxy: VirtualProxy, app: Application
 ) -> None:
