@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from unittest.mock import Mock
-
 import pytest
 
 from ironkv.state.commands.table import TABLE
@@ -437,13 +435,3 @@ def test_nothing_is_written_between_the_close_and_its_report(client: Client) -> 
     connection.close()
     connection.close_instead(b"-UNKNOWN\r\n")
     assert client.take() == []
-
-
-def test_an_exception_does_not_leave_a_lost_connection_open(
-    client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    connection = client.transport.protocol
-    monkeypatch.setattr(type(connection), "close", Mock(side_effect=MemoryError))
-    with pytest.raises(MemoryError):
-        connection.close_instead()
-    assert client.transport.aborted

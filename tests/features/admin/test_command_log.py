@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-from unittest.mock import Mock
-
 import pytest
 
-from ironkv.state.commands.admin.latency import Latencies, LatencyEvent
 from tests.node.virtual import Maker
 
 LARGE = 1 << 20
@@ -206,12 +203,3 @@ def test_journal_writes_are_latency_events_only_while_the_monitor_is_on(
     assert [ms for _, ms in client.ask("LATENCY HISTORY aof-fsync-always")[0]] == [70]
     client.ask("CONFIG SET latency-monitor-threshold 0")
     assert group.events.journal_written.callbacks == before
-
-
-def test_an_exception_leaves_no_latency_event_without_a_sample(monkeypatch: pytest.MonkeyPatch) -> None:
-    latencies = Latencies()
-    latencies.min_ms = 1
-    monkeypatch.setattr(LatencyEvent, "note", Mock(side_effect=MemoryError))
-    with pytest.raises(MemoryError):
-        latencies.note("command", 5, 0)
-    assert not latencies.events

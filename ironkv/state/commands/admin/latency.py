@@ -44,6 +44,4 @@ class Latencies:
     def note(self, event: str, ms: float, at_s: float) -> None:
         """Record a duration if it reaches the threshold. `at_s` is the Unix time."""
         if self.min_ms and ms >= self.min_ms:
-            spikes = self.events.get(event) or LatencyEvent()
-            spikes.note(int(at_s), int(ms))
-            self.events[event] = spikes  # only now, because the readers rely on at least one sample
+            self.events.setdefault(event, LatencyEvent()).note(int(at_s), int(ms))
