@@ -100,6 +100,16 @@ def test_whitespace_is_no_part_of_a_password(folder: Path, ending: str) -> None:
         assert run_with_redis_cli(folder, script, command) == "the-edited-password"
 
 
+@pytest.mark.parametrize("mistake", ["rm", "echo >"])
+def test_no_command_sets_an_empty_password(folder: Path, mistake: str) -> None:
+    """The operator may run the last command much later, for example from another working directory."""
+    (folder / "app.secret").write_text("the-edited-password")
+    for command in printed_commands(folder):
+        script = 'echo raft_leader:node1 "$@" "$(cat)"'
+        sent = run_with_redis_cli(folder, script, f"{mistake} {folder}/app.secret || true; {command} || true")
+        assert "SETUSER" not in sent
+
+
 def test_both_passwords_of_default_work_during_a_change(folder: Path) -> None:
     old = read_secret(folder / "default.secret")
     (folder / "default.secret").write_text("the-edited-password")

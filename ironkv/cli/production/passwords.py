@@ -117,9 +117,15 @@ def _add_command(folder: Path, user: str) -> str:
 
 
 def _set_command(folder: Path, user: str, *rules: str) -> str:
-    """Return a command that gives a user the password in its file, without showing that password."""
-    password = secret_in_shell(f"cat {shlex.quote(str(folder / user))}.secret")
-    return f"""printf '>%s' "{password}" | redis-cli -e -x ACL SETUSER {" ".join([user, *rules])}"""
+    """Return a command that gives a user the password in its file, without showing that password.
+
+    If the file cannot be read, for example from another working directory, the command must do nothing.
+    Otherwise anybody could log in with an empty password.
+    """
+    file = f"{shlex.quote(str(folder / user))}.secret"
+    password = secret_in_shell(f"cat {file}")
+    send = f"redis-cli -e -x ACL SETUSER {' '.join([user, *rules])}"
+    return f"""grep -q '[[:graph:]]' {file} && printf '>%s' "{password}" | {send}"""
 
 
 def judge(folder: Path, access: Access) -> Iterator[Finding]:
