@@ -77,12 +77,12 @@ def settings_for(subject: str) -> str:
 CELERY_IN_THE_WEB: Final = settings_for("Celery") + settings_for("Web processes of Celery")
 """Settings of Celery that also suit a process with the variable WEB_PROCESS."""
 
-(NODE_FILE,) = code_of("nodejs.md", "The file")
-(_NODE_OPTIONS,) = re.findall(
-    r"^const WAITING.*?^export const queueOptions.*?^};", NODE_FILE, re.MULTILINE | re.DOTALL
-)
-OF_BULLMQ: Final = _NODE_OPTIONS.replace("export ", "")
-"""The part of that file which defines `queueOptions` and `workerOptions`, and needs no package."""
+_IOREDIS, _NODE_REDIS, _COMMON = code_of("nodejs.md", "The file")
+NODE_FILE_FOR: Final = {"ioredis": _IOREDIS + _COMMON, "node-redis": _NODE_REDIS + _COMMON}
+"""The file `ironkv.mjs` of nodejs.md for each client library."""
+_NODE_OPTIONS = re.findall(r"(?ms)^(?:const WAITING|export const workerOptions).*?^};", _IOREDIS + _COMMON)
+OF_BULLMQ: Final = "\n".join(_NODE_OPTIONS).replace("export ", "")
+"""The lines of the file for ioredis that define `queueOptions` and `workerOptions`, and need no package."""
 
 
 def _django_settings() -> str:

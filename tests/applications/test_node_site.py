@@ -1,6 +1,7 @@
-"""The application of docs/guides/nodejs.md, with all its processes, through a failover and an outage.
+"""The application of docs/guides/nodejs.md, with all its processes, through the faults that it names.
 
-The test installs the page's packages in build/applications/node, and saves the page's three files.
+Each test runs with ioredis and with node-redis. It installs the page's packages for only that library in
+build/applications, and saves the page's three files.
 programs/node_shop has what a reader would add: the job, more pages, and a browser.
 """
 
@@ -22,13 +23,11 @@ import pytest
 import redis
 
 from ironkv.testing import Cluster, free_ports, wait_for
-from tests.applications.catalog import NODE_FILE, OWN, PROGRAMS, code_of
+from tests.applications.catalog import NODE_FILE_FOR, OWN, PROGRAMS, code_of
 from tests.applications.sites import PATIENCE_S, Site, create_app_user, with_urls
 from tests.programs import NODE
 
 pytestmark = [pytest.mark.system, pytest.mark.nightly, pytest.mark.timeout(900)]
-
-PACKAGES = OWN / "node"
 
 
 class Visitor:
@@ -53,12 +52,12 @@ class Visitor:
 class NodeSite(Site):
     """The guide's files in a folder, and their processes."""
 
-    def __init__(self, folder: Path, waiting_url: str, fail_fast_url: str) -> None:
+    def __init__(self, folder: Path, library: str, waiting_url: str, fail_fast_url: str) -> None:
         shutil.copytree(PROGRAMS / "node_shop", folder)
         super().__init__(folder, {"SECRET": "of the cookies"})
-        (folder / "node_modules").symlink_to(PACKAGES / "node_modules")
+        (folder / "node_modules").symlink_to(install_packages(library))
         web, worker = code_of("nodejs.md", "Use it")
-        (folder / "ironkv.mjs").write_text(with_urls(NODE_FILE, waiting_url, fail_fast_url))
+        (folder / "ironkv.mjs").write_text(with_urls(NODE_FILE_FOR[library], waiting_url, fail_fast_url))
         (folder / "web.mjs").write_text(web + (folder / "pages.mjs").read_text())
         (folder / "worker.mjs").write_text(worker)
 
@@ -70,21 +69,32 @@ class NodeSite(Site):
         return port
 
 
-def install_packages() -> None:
-    (line,) = re.findall("(?m)^npm install .*", code_of("nodejs.md", "Install")[0])
-    options = ["--ignore-scripts", "--no-audit", "--no-fund", "--prefix", str(PACKAGES)]
-    installed = PACKAGES / "installed"
-    if not installed.exists() or installed.read_text() != line:
-        subprocess.run([*line.split(), "socket.io-client", *options], check=True)
-        installed.write_text(line)
+def install_packages(library: str) -> Path:
+    """Run the page's `npm install` for all readers and the one for `library`, and return `node_modules`."""
+    commands = code_of("nodejs.md", "Install")[0]
+    (common,) = re.findall("(?m)^npm install ([^#\n]*)$", commands)
+    (own,) = re.findall(f"(?m)^npm install (.*)#.* with {library}", commands)
+    packages = f"{common} {own} socket.io-client"
+    folder = OWN / library
+    installed = folder / "installed"
+    if not installed.exists() or installed.read_text() != packages:
+        options = ["--ignore-scripts", "--no-audit", "--no-fund", "--prefix", str(folder)]
+        subprocess.run(["npm", "install", *packages.split(), *options], check=True)
+        installed.write_text(packages)
+    return folder / "node_modules"
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     NODE.require()
-    install_packages()
     with Cluster(parent=tmp_path) as started:
         yield started
+
+
+@pytest.fixture(params=NODE_FILE_FOR)
+def site(request: pytest.FixtureRequest, cluster: Cluster, tmp_path: Path) -> Iterator[NodeSite]:
+    with contextlib.closing(NodeSite(tmp_path / "site", request.param, *create_app_user(cluster))) as created:
+        yield created
 
 
 def mails(*names: str) -> list[str]:
@@ -92,12 +102,9 @@ def mails(*names: str) -> list[str]:
     return [*names, *(f"sent-{name}" for name in names)]
 
 
-def test_all_processes_of_the_site_live_through_an_outage(cluster: Cluster, tmp_path: Path) -> None:
+def test_all_processes_of_the_site_live_through_an_outage(cluster: Cluster, site: NodeSite) -> None:
     """Of three web processes, `busy` has writes in flight when the outage begins, and `late` starts in it."""
-    with (
-        contextlib.closing(NodeSite(tmp_path / "site", *create_app_user(cluster))) as site,
-        ThreadPoolExecutor(5) as threads,
-    ):
+    with ThreadPoolExecutor(5) as threads:
         visit = Visitor().visit
         site.start_process(["node", "worker.mjs"])
         busy = site.start_web_process()
@@ -116,9 +123,14 @@ def test_all_processes_of_the_site_live_through_an_outage(cluster: Cluster, tmp_
 
         # A call waits for a brief reconnect, which it would not do with `enableOfflineQueue: false`.
         assert visit(busy, "mail-while-reconnecting/patient") == "OK"
+        site.processes[0].terminate()
+        assert site.processes[0].wait(PATIENCE_S) == 0
+        del site.processes[0]
         with redis.Redis.from_url(cluster.url, socket_timeout=None) as admin:
             admin.script_flush()  # so that the cluster's first flow is one that the outage refuses
             admin.client_kill_filter(user="app")
+        # With node-redis, BullMQ loads the scripts of flows only when one of its processes starts.
+        site.start_process(["node", "worker.mjs"])
         expected += mails("welcome-patient")
         site.wait_for(*expected)
         assert visit(busy, "account/name") == visit(idle, "account/name") == "ada"
@@ -152,3 +164,36 @@ def test_all_processes_of_the_site_live_through_an_outage(cluster: Cluster, tmp_
         site.wait_for(*expected)
         assert [process.poll() for process in site.processes] == [None] * 5
         assert site.done() - Counter(mails("welcome-unknown")) == Counter(expected)
+
+
+def test_all_processes_of_the_site_live_through_a_crash_of_the_proxy(
+    cluster: Cluster, site: NodeSite
+) -> None:
+    """In flight are the result of a job, a message of `busy`, and the subscriptions of `late`."""
+    visit = Visitor().visit
+    proxy = cluster.proxy()
+    job = f"freeze-{proxy.child.pid}"
+    site.start_process(["node", "worker.mjs"])
+    busy = site.start_web_process()
+    assert visit(busy, f"mail/{job}") == "Accepted"
+    site.wait_for(f"welcome-{job}")
+    assert visit(busy, "announce/unknown") == "OK"
+    late = site.start_web_process()
+    site.start_process(["node", "listener.mjs", f"http://127.0.0.1:{late}"])
+    site.wait_for("listening")
+
+    proxy.kill()
+    time.sleep(6)  # longer than node-redis keeps a request by default
+    assert [process.poll() for process in site.processes] == [None] * 4
+    assert isinstance(proxy.child.args, list)
+    site.start_process(proxy.child.args)
+
+    def late_receives_again() -> bool:
+        assert [visit(busy, "announce/again"), visit(busy, "mail/again")] == ["OK", "Accepted"]
+        return {"news-again", "sent-welcome-again"} <= {*site.done()}
+
+    wait_for(late_receives_again, "messages and events arrive again", PATIENCE_S, pause=0.5)
+    with redis.Redis.from_url(cluster.url, socket_timeout=None) as admin:
+        wait_for(lambda: admin.zscore("bull:mail:completed", "1"), "the first job is complete", PATIENCE_S)
+    assert site.done()[f"welcome-{job}"] == 1
+    assert [process.poll() for process in site.processes] == [None] * 5

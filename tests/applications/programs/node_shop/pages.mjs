@@ -15,7 +15,9 @@ const counter = ironkv.createRateLimiter({ keyPrefix: "counter", points: 1000, d
 app.post("/count", async (request, response) => response.send(`${(await counter.consume("all")).consumedPoints}`));
 
 app.post("/mail-while-reconnecting/:to", (request, response) => {
-  mail.once("ioredis:close", () => mail.add("welcome", request.params));
+  // ioredis reports a closed connection with the first event, and node-redis with the second.
+  const closed = new Promise((resolve) => mail.once("ioredis:close", resolve).once("error", resolve));
+  closed.then(() => mail.add("welcome", request.params));
   response.send("OK");
 });
 
