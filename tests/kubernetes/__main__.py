@@ -80,6 +80,7 @@ def main() -> int:
     install(programs)
     work = Path(tempfile.mkdtemp(prefix="ironkv-kubernetes-"))
     image.build(work / "image.tar")
+    run(image.ROOT / "tools" / "pack-chart", work / "chart.tgz", image.REPOSITORY)
     folders = [programs / each for each in ("conda/bin", "debian/usr/bin", "debian/usr/sbin")]
     path = os.pathsep.join([*map(str, folders), os.environ["PATH"], "/usr/sbin"])
     environment = {"PATH": path, "HOME": str(work), "KUBECONFIG": str(work / "kubeconfig")}

@@ -103,7 +103,8 @@ class NewUser(Operator):
         with tempfile.TemporaryDirectory() as folder:
             run("helm", "package", CHART, f"--version={version}", f"--destination={folder}")
             package = Path(folder, f"ironkv-{version}.tgz")
-            shop.helm("install", BACKUP | USERS, *WAIT, "--wait-for-jobs", chart=package)
+            values = BACKUP | USERS | {"image.repository": REPOSITORY}  # the chart in Git has no default
+            shop.helm("install", values, *WAIT, "--wait-for-jobs", chart=package)
         assert shop.password == password
         assert shop.call("GET", "kept") == b"yes"
         until(lambda: [*self._path("shop-backup").glob("*.backup")], "the first backup")

@@ -21,16 +21,16 @@ import yaml
 from ironkv.admin.client.connection import Client, ErrorReply, info, maps
 from ironkv.admin.diagnosis.node_status import fields
 from ironkv.testing import wait_for
-from tests.deploy.chart import CHART
 from tests.kubernetes.api import ADDRESS, apply, get, run
-from tests.kubernetes.image import REPOSITORY
 from tests.modules.archive.s3 import S3Server
 from tests.write_load import Pattern, WriteLoad
 
 WAIT_S: Final = 400
+PACKED: Final = Path.home() / "chart.tgz"
+"""The chart as a release has it, with its default image. `__main__` has packed it."""
 VOLUMES: Final = Path("/var/lib/volumes")
 VALUES: Final = {
-    "image.repository": REPOSITORY, "antiAffinity": "preferred", "resources.requests.cpu": "10m",
+    "antiAffinity": "preferred", "resources.requests.cpu": "10m",
     "resources.requests.memory": "10Mi", "persistence.storageClass": "local", "persistence.size": "1Gi",
     "tls.enabled": "true", "tls.existingSecret": "tls", "tls.caConfigMap": "authorities",
     "settings.raft.election_timeout_ms": 2000, "settings.raft.heartbeat_ms": 200,
@@ -54,7 +54,7 @@ def certified_names(release: str, namespace: str) -> list[str]:
         "tls.certManager.issuerRef.name": "any",
     }  # fmt: skip
     options = [f"--set={name}={value}" for name, value in values.items()]
-    text = run("helm", "template", CHART, "-n", namespace, "--show-only=templates/certificate.yaml", *options)
+    text = run("helm", "template", PACKED, "-n", namespace, "--show-only=templates/certificate.yaml", *options)
     return list(yaml.safe_load(text)["spec"]["dnsNames"])
 
 
@@ -73,7 +73,7 @@ class Release:
     def kubectl(self, *words: object) -> str:
         return run("kubectl", "-n", self.namespace, *words)
 
-    def helm(self, action: str, values: dict[str, Any], *more: str, chart: Path = CHART) -> str:
+    def helm(self, action: str, values: dict[str, Any], *more: str, chart: Path = PACKED) -> str:
         """Install or upgrade, and return Helm's notes. An installation has VALUES as its defaults."""
         if action == "install":
             values = {**VALUES, "fullnameOverride": self.name, **values}
