@@ -64,7 +64,9 @@ def test_copy_inside_another_repository_has_no_commit(checkout: Path) -> None:
 
 
 def test_changelog_has_this_version() -> None:
-    assert f"\n## {__version__}" in (ROOT / "CHANGELOG.md").read_text()
+    """The section of 1.0.0rc1 does not count for 1.0.0."""
+    lines = (ROOT / "CHANGELOG.md").read_text().splitlines()
+    assert __version__ in [line.split()[1] for line in lines if line.startswith("## ")]
 
 
 def test_changelog_says_whether_the_feature_level_rises() -> None:

@@ -1,6 +1,5 @@
-# A tag vX.Y.Z publishes the files of tools/release as a release, and the documentation site on GitHub Pages.
-# It publishes the image, too, if the repository's variable IMAGE names one (registry.example/ironkv). Any other
-# registry than that of GitHub also needs the variable REGISTRY_USER and the secret REGISTRY_TOKEN.
+# A tag such as v1.0.0 or v1.0.0rc1 publishes the files of tools/release as a release, and the documentation site on GitHub Pages.
+# It publishes the image and the chart, too, if the repository's variable IMAGE names an image (registry.example/ironkv).
 # It publishes the package on PyPI if the variable PYPI is `true`. CONTRIBUTING.md lists what to set up once.
 name: Release
 
@@ -33,6 +32,7 @@ jobs:
     env:
       GH_TOKEN: ${{ github.token }}
       IMAGE: ${{ vars.IMAGE }}
+      CHARTS: ${{ vars.CHARTS }}
     steps:
       - uses: actions/checkout@v5
         with:
@@ -52,18 +52,16 @@ jobs:
       - uses: actions/upload-pages-artifact@v4
         with:
           path: build/site/html
-      - name: Publish the image
+      - name: Log in to the registry
         if: ${{ vars.IMAGE != '' }}
         env:
           REGISTRY_USER: ${{ vars.REGISTRY_USER || github.actor }}
           REGISTRY_TOKEN: ${{ secrets.REGISTRY_TOKEN || github.token }}
         run: |
           docker login "${IMAGE%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$REGISTRY_TOKEN"
-          docker push --all-tags "$IMAGE"
-      - name: Publish the files
-        run: |
-          awk -v version="${GITHUB_REF_NAME#v}" '/^## / { inside = $2 == version; next } inside' CHANGELOG.md >build/notes.md
-          gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --title "IronKV ${GITHUB_REF_NAME#v}" --notes-file build/notes.md
+          helm registry login "${IMAGE%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$REGISTRY_TOKEN"
+      - name: Publish
+        run: tools/release --publish "${IMAGE:---no-image}"
 
   site:
     needs: publish

@@ -19,11 +19,13 @@ import yaml
 
 from ironkv import __version__
 from tests.cli.ports import port_for_a_cluster
-from tests.deploy.chart import CHART, CHART_VERSION
+from tests.deploy.chart import CHART, CHART_VERSION, rendered
 from tests.programs import ANY_REDIS, GIT
 from tools.docs import recording
 
 ROOT = Path(__file__).resolve().parents[2]
+IMAGE = "registry.example/ironkv"
+COMMIT = ("git", "-c", "user.name=t", "-c", "user.email=t@example.org", "commit", "-qm", "all")
 
 pytestmark = pytest.mark.nightly
 
@@ -53,7 +55,7 @@ def committed_copy(tree: Path) -> None:
             shutil.copy(ROOT / name, tree / name)
     run("git", "init", "--quiet", cwd=tree)
     run("git", "add", ".", cwd=tree)
-    run("git", "-c", "user.name=t", "-c", "user.email=t@example.org", "commit", "-qm", "all", cwd=tree)
+    run(*COMMIT, cwd=tree)
 
 
 @pytest.fixture(scope="module")
@@ -65,7 +67,7 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
     builder.write_text(f'#!/bin/sh\n[ "$1" = info ] || {{ test -f "$3" && echo "$@" >{tree}/built; }}\n')
     builder.chmod(0o755)
     environment = {**clean(), "BUILDER": str(builder)}
-    run(tree / "tools" / "release", "registry.example/ironkv", cwd=tree, environment=environment)
+    run(tree / "tools" / "release", IMAGE, cwd=tree, environment=environment)
     return tree / "dist"
 
 
@@ -81,13 +83,48 @@ def test_release_has_all_files(release: Path) -> None:
     assert {path.name for path in release.iterdir()} == {
         f"ironkv-{__version__}-py3-none-any.whl",
         f"ironkv-{__version__}.tar.gz",
-        f"helm-ironkv-{__version__}.tgz",
+        f"helm-ironkv-{CHART_VERSION}.tgz",
         "constraints.txt",
     }
     built = (release.parent / "built").read_text().split()
     assert built[:2] == ["build", "-f"]
-    image = f"registry.example/ironkv:{__version__}"
+    image = f"{IMAGE}:{CHART_VERSION}"
     assert built[3:7] == ["-t", f"{image}-{commit_of(release)}", "-t", image]
+
+
+def test_chart_runs_the_image_of_the_release(release: Path) -> None:
+    (chart,) = release.glob("helm-*.tgz")
+    values = {"auth": {"existingSecret": "ironkv"}, "backup": {"enabled": True}}
+    manifests = "".join(rendered(values, chart=chart).values())
+    assert set(re.findall(r"\bimage: (\S+)", manifests)) == {f"{IMAGE}:{CHART_VERSION}"}
+
+
+@pytest.mark.parametrize(
+    ("version", "tags", "kind"),
+    [("1.2.0rc3", ["1.2.0-rc.3"], "--prerelease"), ("1.2.0", ["1.2.0", "latest"], "--latest")],
+)
+def test_only_a_final_release_is_the_latest(version: str, tags: list[str], kind: str, tmp_path: Path) -> None:
+    tree = tmp_path / "tree"
+    committed_copy(tree)
+    (tree / "ironkv" / "__init__.py").write_text(f'__version__ = "{version}"\n')
+    (tree / "CHANGELOG.md").write_text("## 1.2.0 (2027-03-01)\nof 1.2.0\n## 1.2.0rc3\nof 1.2.0rc3\n")
+    run(*COMMIT, "--all", cwd=tree)
+    chart = tree / "dist" / f"helm-ironkv-{tags[0]}.tgz"
+    chart.parent.mkdir()
+    chart.touch()
+    for name in ("docker", "helm", "gh"):
+        notes = 'cat "${@: -1}"' if name == "gh" else ""
+        (tmp_path / name).write_text(f'#!/bin/bash\necho {name} "$@"\n{notes}\n')
+        (tmp_path / name).chmod(0o755)
+    environment = {**clean(), "BUILDER": "docker", "PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    said = run("tools/release", "--publish", IMAGE, cwd=tree, environment=environment)
+    *pushes, announcement, notes = (line for line in said.splitlines() if not line.startswith("docker tag"))
+    assert pushes == [
+        *(f"docker push {IMAGE}:{tag}" for tag in (f"{tags[0]}-{commit_of(tree)}", *tags)),
+        f"helm push {chart} oci://registry.example/charts",
+    ]
+    assert announcement.startswith(f"gh release create v{version} {chart} --verify-tag {kind} ")
+    assert notes == f"of {version}"
 
 
 def commit_of(release: Path) -> str:

@@ -54,7 +54,9 @@ def certified_names(release: str, namespace: str) -> list[str]:
         "tls.certManager.issuerRef.name": "any",
     }  # fmt: skip
     options = [f"--set={name}={value}" for name, value in values.items()]
-    text = run("helm", "template", PACKED, "-n", namespace, "--show-only=templates/certificate.yaml", *options)
+    text = run(
+        "helm", "template", PACKED, "-n", namespace, "--show-only=templates/certificate.yaml", *options
+    )
     return list(yaml.safe_load(text)["spec"]["dnsNames"])
 
 

@@ -2,7 +2,8 @@
 # Helm refuses any other value, by values.schema.json. `python -m tests.deploy.chart` writes both files from this one.
 
 image:
-  # Required: the image in your registry, such as registry.example/ironkv. `tools/release` builds it.
+  # The image, such as registry.example/ironkv. The chart of a release names the image of that release here. With the chart
+  # in a checkout, build the image with `tools/release`, push it to your registry, and set this value.
   repository: ""
   # Default: the chart's appVersion.
   tag: ""
