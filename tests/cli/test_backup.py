@@ -10,13 +10,14 @@ from typing import Any
 
 import pytest
 
-from ironkv.admin.client.connection import Client, ErrorReply
+from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.errors import FatalError
 from ironkv.modules.archive.cli.backups import opened
 from ironkv.modules.archive.store.backup_file import Writer
 from ironkv.modules.archive.store.objects import stamp_of
+from ironkv.storage.snapshots.store import Manifest
 from ironkv.testing import Cluster, Node, wait_for
 from tests.modules.archive.helpers import ironkv
 from tests.write_load import WriteLoad
@@ -271,6 +272,17 @@ def test_invalid_arguments_and_occupied_directories_are_refused(file: Path, tmp_
     assert main(["restore", str(file), "--cluster", "c2", *into, "--at", "5"]) == 64
     assert main(["backup", str(file), "--port", "1"]) == 1, "it is there already"
     assert main(["backup", str(tmp_path / "y"), "--port", "1"]) == 69
+
+
+def test_a_request_for_records_that_do_not_exist_is_no_internal_error(tmp_path: Path) -> None:
+    """A slow backup sends such a request if the node has given up the snapshot to free disk space."""
+    with Cluster(1, parent=tmp_path) as cluster, cluster.nodes[0].connect() as client:
+        client.call("SET", "a", "b")
+        begun: Any = client.call("IRONKV", "BACKUP")
+        for index, after in ((999, ""), (Manifest.unpacked(begun[0]).index, "no key")):
+            with pytest.raises(ErrorReply):
+                client.call("IRONKV", "RECORDS", index, after)
+            assert info(client.call("INFO", "stats"))["ironkv_total_obstacles"] == "0"
 
 
 def test_snapshots_work_after_a_client_abandoned_its_backup(tmp_path: Path) -> None:

@@ -42,10 +42,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, Final, Protocol
 
-from ironkv.errors import FatalError, FatalInternalError
+from ironkv.errors import FatalError, FatalInternalError, IronKVError
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.storage.io_thread import Done, fatal_error_for
 from ironkv.storage.snapshots.store import (
+    KEY,
     Damaged,
     Manifest,
     Record,
@@ -165,11 +166,16 @@ class SnapshotSender:
     def pinned_records(self, index: int, after: bytes) -> list[Record]:
         """Return the next records of snapshot `index` after the record key `after`, for a backup.
 
-        The list is empty at the end of the snapshot. The snapshot must have been protected from deletion with
-        `pin`, or this raises KeyError. Raises Damaged if the snapshot is corrupt. Call this in the background
-        thread that does the disk I/O for snapshots.
+        The list is empty at the end of the snapshot. Raises IronKVError unless `pin` protects the snapshot
+        from deletion, and Damaged if the snapshot is corrupt. Call this in the background thread that does
+        the disk I/O for snapshots.
         """
-        manifest, _ = self._pinned[index]
+        pinned = self._pinned.get(index)
+        if pinned is None:
+            raise IronKVError("the node no longer keeps it. Start the backup again")
+        if len(after) not in (0, KEY.size):
+            raise IronKVError("the last argument is not the key of a record")
+        manifest, _ = pinned
         with self._snapshots.noting_damage(manifest):
             return list(self._behind(manifest, after))
 
