@@ -34,6 +34,14 @@ def test_writes_behind_the_first_feature_level_are_applied() -> None:
     assert machine.keyspace.database(0).find(b"k") == b"v"
 
 
+def test_a_lower_level_after_a_supported_one_is_ignored() -> None:
+    """A new cluster of the previous version has this log if its nodes crash before the first write."""
+    machine = StateMachine()
+    machine.apply(entry(RAISE, RAISE_TOO_LITTLE, WRITE))
+    assert machine.keyspace.feature_level == OLDEST
+    assert machine.keyspace.database(0).find(b"k") == b"v"
+
+
 @pytest.mark.parametrize(
     "items",
     [[WRITE, RAISE], [[b"EFFECTS", [0, WRITE]], RAISE], [[b"EXEC", 2, [WRITE]]], [RAISE_TOO_LITTLE, WRITE]],

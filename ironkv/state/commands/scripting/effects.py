@@ -151,8 +151,10 @@ def add_libraries(db: Database, libraries: Sequence[Library], *, flush: bool) ->
 
 def _raise_feature_level(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply [FEATURE-LEVEL, number]. Raises FatalError if this node does not support it."""
-    check_supported(item[1], OLDEST)
-    db.keyspace.feature_level = max(db.keyspace.feature_level, item[1])
+    # A leader that has not applied the log yet may log a lower level than the cluster already has.
+    level = max(db.keyspace.feature_level, item[1])
+    check_supported(level, OLDEST)
+    db.keyspace.feature_level = level
     return OK
 
 
