@@ -142,7 +142,8 @@ class FeatureLevel(ReplyReceiver):
     def _is_new_cluster(self) -> bool:
         """Return whether no batch was ever logged."""
         group = self._group
-        if group.keyspace.stamp_ms:
+        # Each log begins by raising the level. Data that was imported from Redis still has the initial one.
+        if group.keyspace.feature_level > feature_level.INITIAL:
             return False
         log = group.driver.core.log
         unapplied = range(group.machine.applied + 1, log.last_index + 1)
