@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from contextlib import closing
 from typing import Any
 
 import pytest
 
+from ironkv.cli.__main__ import main
 from ironkv.errors import FatalError
 from ironkv.message_pack import pack
 from ironkv.raft.messages import BATCH, Entry
@@ -73,6 +75,19 @@ def test_an_uncommitted_entry_is_refused_before_the_node_takes_part_in_raft(make
         cluster.boot(leader.id)
 
 
+@pytest.mark.system
+def test_skip_does_not_offer_to_discard_an_old_entry(
+    make_cluster: Maker, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster = make_cluster()
+    cluster.boot().elect().client().ask("SET a 1")
+    crash_with_an_early_write(cluster)
+    assert main(["skip", str(cluster.path / "node1")]) != 0
+    printed = "".join(capsys.readouterr())
+    assert re.search(REMEDY, printed)
+    assert "--checksum" not in printed
+
+
 def test_an_empty_member_gets_a_snapshot_instead_of_entries_that_are_too_old(make_cluster: Maker) -> None:
     cluster = make_cluster()
     cluster.boot().elect().client().ask("SET a 1")
@@ -84,6 +99,23 @@ def test_an_empty_member_gets_a_snapshot_instead_of_entries_that_are_too_old(mak
     shutil.rmtree(cluster.path / "node3")
     cluster.boot().advance(3_000)
     assert cluster.nodes["node3"].keyspace.database(0).find(b"a") in (b"1", 1)
+
+
+def test_an_old_snapshot_from_the_leader_is_not_blamed_on_its_disk(
+    make_cluster: Maker, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = make_cluster(snapshot={"trailing_log_entries": 0})
+    leader = cluster.boot().elect("node1")
+    leader.client().ask("SET a 1")
+    cluster.crash("node3")
+    shutil.rmtree(cluster.path / "node3")
+    leader.keyspace.feature_level = OLDEST - 1
+    leader.client().ask("BGSAVE")
+    cluster.advance(1_000)
+    leader.keyspace.feature_level = OLDEST
+    cluster.boot("node3").advance(1_000)
+    assert re.search(f"from node1 was rejected: .*{REMEDY}", caplog.text)
+    assert "sender's disk" not in caplog.text
 
 
 def test_a_new_leader_logs_the_level_before_any_write(make_cluster: Maker) -> None:

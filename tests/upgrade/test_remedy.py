@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
@@ -113,12 +114,15 @@ def test_old_data_is_refused_and_stays_untouched(story: Story) -> None:
         ["dump", str(stopped.data_dir)],
         ["compact", str(with_snapshot.data_dir)],
         ["verify", str(killed.data_dir)],
+        ["verify", "backup"],
         ["restore", "backup", *into],
         ["restore", story.archive, *into],
     ):
         result = story.tool(story.present, *words)
         assert result.returncode != 0, words
-        assert REMEDY in " ".join((result.stdout + result.stderr).split()), words
+        printed = " ".join((result.stdout + result.stderr).split())
+        assert REMEDY in printed, words
+        assert "DAMAGED" not in printed, words
     cluster.start()
     assert cluster.write("HGET", "hash", "a") == b"1"
 
@@ -131,9 +135,14 @@ def test_cluster_with_old_entries_in_its_log_and_its_archive(story: Story) -> No
     wait_for(lambda: levels(cluster) == {str(OLDEST)}, "the level has risen")
     cluster.write("HSET", "hash", "b", "2")
     cluster.wait_until_level()
-    cluster.nodes[0].stop()
+    call(cluster.nodes[2], "SAVE")
+    for node in (cluster.nodes[0], cluster.nodes[2]):
+        node.stop()
     story.require_refusal(cluster.nodes[0])  # without a snapshot, it would have to replay the old entries
+    behind = shutil.copytree(cluster.nodes[2].data_dir, story.folder / "behind")
     cluster.start()
+    cluster.write("HSET", "hash", "d", "4")
+    cluster.wait_until_level()
 
     for node in cluster.nodes:
         call(node, "SAVE")
@@ -141,6 +150,9 @@ def test_cluster_with_old_entries_in_its_log_and_its_archive(story: Story) -> No
     for command in ("verify", "dump"):
         result = story.tool(story.present, command, str(cluster.nodes[1].data_dir))
         assert result.returncode == 0, result.stdout + result.stderr
+    # Only the old snapshot leads to the entry at which the two could be compared.
+    compared = story.tool(story.present, "verify", "--json", str(cluster.nodes[1].data_dir), str(behind))
+    assert json.loads(compared.stdout)["not_compared"] == [str(behind)]
     cluster.start()
     for node in cluster.nodes:
         story.install(node, {**story.present, "IRONKV_ARCHIVE_SNAPSHOT_EVERY_S": "1"})

@@ -36,6 +36,7 @@ from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import Deferred
+from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.advice import is_single_server
 from ironkv.storage.codec import checksum_of
 from ironkv.storage.skips import SKIPPED, Skip, read_skips, record_skip
@@ -215,7 +216,7 @@ def first_failure(directory: Path, timeout_s: float, quiet: bool = True) -> Fail
     """Return the first entry that fails, crashes or takes more than `timeout_s`, or None if there is none.
 
     The first replay applies whole entries, as a node does. If an entry fails, a second replay tracks the
-    items of that entry to find the failing one. Raises FatalError if the directory is damaged.
+    items of that entry to find the failing one. Raises FatalError if the directory is damaged or too old.
     """
     failure = _replay_in_child(directory, timeout_s, quiet, 0)
     if failure is None:
@@ -278,6 +279,9 @@ def _replay(directory: Path, examined: int, applying: _Position, sender: Connect
                     break
                 machine.apply(entry)
                 applying.index = 0  # do not blame this entry if the next one cannot be read
+    except TooOld as refusal:
+        applying.index = 0  # no entry is to blame, and an older version can apply them all
+        sender.send(str(refusal))
     except Exception as error:
         sender.send(str(error) or repr(error))
     else:

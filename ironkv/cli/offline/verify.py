@@ -37,8 +37,8 @@ examples:
 
 The nodes must be stopped. The tool reads every record and changes nothing. It compares each pair of
 directories up to the last log entry that both know to be committed, and reports the first entry that
-differs. The exit status is 1 if the tool finds damage or a difference, or if a directory is too far behind
-to be compared."""
+differs. The exit status is 1 if the tool finds damage or a difference, if the data is too old for this
+version, or if a directory is too far behind to be compared."""
 
 
 @dataclass(slots=True)
@@ -48,6 +48,8 @@ class Findings:
     directory: str
     problems: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+    is_too_old: bool = False
+    """Whether the only problem is that this version of IronKV no longer reads the data."""
     cluster: str = ""
     node: str = ""
     """Id of the node; empty for a backup."""
@@ -100,6 +102,8 @@ def run(options: argparse.Namespace) -> int:
 def _print(found: Sequence[Findings], differences: Sequence[str], behind: Sequence[str]) -> None:
     for each in found:
         verdict = ("DAMAGED", "red") if each.problems else ("ok", "green")
+        if each.is_too_old:
+            verdict = ("TOO OLD", "yellow")
         entries = counted(each.checked_entries, "entry", "entries")
         of = f"  node {each.node}, cluster {each.cluster}, {entries}, "
         snapshots = counted(each.checked_snapshots, "snapshot")
@@ -152,6 +156,7 @@ def check(
     try:
         source = _open(directory, key_files)
     except FatalError as fault:
+        found.is_too_old = isinstance(fault, TooOld)
         found.problems.append(str(fault))
         return found
     with source:
@@ -173,9 +178,11 @@ def _check_states(source: DataSource, found: Findings, report: Report, compared_
     if not found.problems:
         indexes.add(source.committed)
         indexes.update(index for index in compared_at if source.reach[0] <= index < source.committed)
+    earlier = {index for index in indexes if index < min(expected, default=0)}
     name = found.node or found.cluster
-    try:
-        for machine in source.states(indexes, lambda doing, done: report(f"{doing} of {name}", done)):
+
+    def add_digests(wanted: set[int]) -> None:
+        for machine in source.states(wanted, lambda doing, done: report(f"{doing} of {name}", done)):
             index = machine.applied
             digest = slot_codec.digest_of_keyspace(machine.keyspace)
             found.digests[index] = digest.hex()
@@ -183,7 +190,13 @@ def _check_states(source: DataSource, found: Findings, report: Report, compared_
                 found.checked_snapshots += 1
                 if digest != expected[index]:
                     found.problems.append(f"snapshot {index}: the data does not match the stored digest")
+
+    try:
+        with suppress(TooOld):  # the node itself needs nothing from before its newest snapshot
+            add_digests(earlier)
+        add_digests(indexes - earlier)
     except FatalError as fault:
+        found.is_too_old = isinstance(fault, TooOld) and not found.problems
         found.problems.append(str(fault))
     if not found.problems:
         found.digest = found.digests[source.committed]
