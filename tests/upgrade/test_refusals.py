@@ -20,7 +20,7 @@ from ironkv.state.tables.feature_level import OLDEST
 from ironkv.storage.journal import Journal
 from tests.node.virtual import Cluster, Maker
 
-REMEDY = r"Run version 0\.10\.0 .* take a snapshot on each node \(SAVE\)"
+REMEDY = r"Use version 0\.10\.0 .* take a snapshot on each node \(SAVE\)"
 RAISE = [b"EFFECTS", [[b"FEATURE-LEVEL", OLDEST]]]
 RAISE_TOO_LITTLE = [b"EFFECTS", [[b"FEATURE-LEVEL", OLDEST - 1]]]
 WRITE = [b"SET", b"k", b"v"]

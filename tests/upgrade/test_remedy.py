@@ -31,7 +31,7 @@ Environment = Mapping[str, str]
 
 OLD_COMMIT: Final = "b618e44386464cfa72586661ca03a23c1d763376"
 """The commit of version 0.9.0, which has feature level 5."""
-REMEDY: Final = f"Run version {PREVIOUS_VERSION} (Git commit {PREVIOUS_COMMIT[:8]}) on all nodes"
+REMEDY: Final = f"Use version {PREVIOUS_VERSION} (Git commit {PREVIOUS_COMMIT[:8]}) to read or restore"
 
 
 class Story:
@@ -69,6 +69,7 @@ class Story:
         assert node.exit_status(TIMEOUT) != 0
         complaint = node.log_path.read_text()[logged:]
         assert REMEDY in complaint
+        assert "without cluster.hold_feature_level" in complaint, "the guide's loop has set it"
         assert "ironkv skip" not in complaint, "skipping the entry would lose acknowledged writes"
         assert "start the node empty" not in complaint
         assert contents_of(node.data_dir) == before
@@ -153,6 +154,9 @@ def test_cluster_with_old_entries_in_its_log_and_its_archive(story: Story) -> No
     # Only the old snapshot leads to the entry at which the two could be compared.
     compared = story.tool(story.present, "verify", "--json", str(cluster.nodes[1].data_dir), str(behind))
     assert json.loads(compared.stdout)["not_compared"] == [str(behind)]
+    verified = story.tool(story.present, "archive", "verify", story.archive)
+    assert verified.returncode != 0
+    assert "archive.snapshot_every_s" in verified.stdout, "the nodes' snapshots have not changed the archive"
     cluster.start()
     for node in cluster.nodes:
         story.install(node, {**story.present, "IRONKV_ARCHIVE_SNAPSHOT_EVERY_S": "1"})

@@ -43,6 +43,7 @@ from ironkv.modules.archive.store.objects import Archive
 from ironkv.modules.archive.store.shards import ShardFinder, Uploaders, log_of
 from ironkv.modules.archive.store.source import OtherCluster, Source
 from ironkv.modules.archive.store.uploader import INTERVAL_S, on_termination
+from ironkv.state.tables.feature_level import OLD_DATA_GUIDE, TooOld
 from ironkv.system import log_format
 from ironkv.system.units import duration
 
@@ -429,7 +430,15 @@ def _verify(
         verdict = verification.verify(archive, catalog, report, latest=options.latest)
         with verdict.noting(), TemporaryDirectory(prefix="ironkv-verify-") as folder:
             newest = sections_of_archive(archive, catalog, NEWEST)[-1]
-            (written,) = write_shards([NewShard("verify", {"node1": Path(folder) / "node1"}, newest)], report)
+            shard = NewShard("verify", {"node1": Path(folder) / "node1"}, newest)
+            try:
+                (written,) = write_shards([shard], report)
+            except TooOld:  # the usual remedy does not help, because SAVE uploads nothing
+                raise FatalError(
+                    "only an older version of IronKV can restore the newest point, until the archive gets a "
+                    "snapshot from the upgraded cluster. That takes up to archive.snapshot_every_s "
+                    f"({OLD_DATA_GUIDE})"
+                ) from None
             manifest = written.manifest
             is_shard = written.sharding is not None
     problems = verdict.problems + _divergence(archive, catalog)
@@ -443,7 +452,7 @@ def _verify(
         if verdict.too_old_until:
             line(
                 f"not verified: only an older version of IronKV can restore a time before "
-                f"{verdict.too_old_until} (docs/guides/upgrade.md#data-of-older-versions)"
+                f"{verdict.too_old_until} ({OLD_DATA_GUIDE})"
             )
         if problems or manifest is None:
             line(f"{url}: {counted(len(problems), 'problem')}")
