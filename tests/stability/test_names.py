@@ -1,4 +1,4 @@
-"""No command, setting, option or metric of an earlier 1.x has disappeared.
+"""No command, setting, option, exit status or metric of an earlier 1.x has disappeared.
 
 The names come from the generated pages of the reference, which `tests/test_documentation.py` keeps current.
 `python -m tests.stability.test_names` adds the names of this version to `names.txt`. It removes none.
@@ -46,6 +46,7 @@ def current_names() -> set[str]:
     for row in _found("metrics.md", r"^\| (`ironkv_\w+` \| \w+ \|[^|]*)\|"):
         names.add(" ".join(["metric", *re.findall(r"\w+", row)]))  # with the type and the labels
     names.update(_command_line())
+    names.update(f"exit status {number}" for number in _found("command-line.md", r"^\| (\d+) \|"))
     return {name for name in names if not WITHOUT_PROMISE.match(name)}
 
 
