@@ -347,6 +347,8 @@ spec:
             - {name: redis, containerPort: 6379}
             - {name: redis-fail-fast, containerPort: 6380}
             - {name: http, containerPort: 8379}
+          # The service must learn that this pod is terminating before the proxy refuses new connections.
+          lifecycle: {preStop: {exec: {command: [sleep, "3"]}}}
           livenessProbe:
             httpGet: {path: /livez, port: http}
             initialDelaySeconds: 10

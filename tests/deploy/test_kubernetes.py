@@ -476,3 +476,8 @@ def test_an_ordinary_job_uses_the_volume_of_the_backups_immediately() -> None:
     }
     other = one(objects(REQUIRED | {"backup": {"enabled": True, "verify": False}}), "Job")
     assert other["metadata"]["name"] != job["metadata"]["name"], "Kubernetes cannot change the pod of a job"
+
+
+def test_pods_behind_a_service_keep_listening_until_the_service_has_dropped_them() -> None:
+    for pod in pods_of(objects(REQUIRED)):
+        assert pod["spec"]["containers"][0]["lifecycle"]["preStop"]["exec"]["command"][0] == "sleep"
