@@ -199,6 +199,17 @@ def test_harmless_upgrades_succeed_while_pods_are_down(
     release.apply(replicas=replicas, founders=1, settings=settings)
 
 
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_tls_changes_only_with_a_confirmed_downtime(release: Installed, has_tls: bool) -> None:
+    before = {"enabled": has_tls}
+    after = {"enabled": not has_tls}
+    release.apply(tls=after)
+    release.apply(tls=before)  # no pod has become ready
+    release.set_ready(0, 1, 2)
+    release.refuses("allowDowntimeInRevision=3, and then run: kubectl -n prod delete pods", tls=after)
+    release.apply(tls=after, allowDowntimeInRevision=3)
+
+
 def test_notes_lead_to_the_proxy_and_out_of_a_stuck_rollout(release: Installed) -> None:
     notes = release.apply()["notes"]
     assert notes.startswith("Clients: ironkv-proxy.prod.svc:6379. Web processes use port 6380")

@@ -16,8 +16,8 @@ replicas: 3
 # When you lower `replicas`, set this to the new number to confirm that you have removed the other nodes from the
 # cluster. Otherwise the chart refuses the upgrade.
 shrinkTo: 0
-# While a pod is down, the chart refuses an upgrade whose rollout would stop the writes. To upgrade anyway, set this to the
-# number in the error message. It is that of the new revision, so it has no effect on later upgrades.
+# The chart refuses an upgrade that would stop the writes, because a pod is down or tls.enabled changes. To upgrade anyway,
+# set this to the number in the error message. It is that of the new revision, so it has no effect on later upgrades.
 allowDowntimeInRevision: 0
 
 # Number of nodes that form the cluster at the first installation. Nodes that you add later join them. Never change it

@@ -79,6 +79,11 @@ affinity:
 {{ include "ironkv.fullname" . }}{{ if (.Values.proxy).enabled }}-proxy{{ end }}
 {{- end -}}
 
+{{/* Command that restarts all nodes together. */}}
+{{- define "ironkv.replaceAllNodes" -}}
+kubectl -n {{ .Release.Namespace }} delete pods --selector='app.kubernetes.io/instance={{ .Release.Name }},app.kubernetes.io/name in ({{ .Chart.Name }},{{ .Chart.Name }}-shard)'
+{{- end -}}
+
 {{- define "ironkv.image" -}}
 {{ required "image.repository is not set: build the image with tools/release, push it to your registry, and name it here" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 {{- end -}}

@@ -20,6 +20,22 @@ first, even if another pod is down, and ignores the PodDisruptionBudget. It then
 {{- end -}}
 {{- end -}}
 
+{{- /*
+Fails if the upgrade turns TLS on or off under running pods, given as (list $ STATEFULSET). The first new node could not
+connect to the others, so the rollout would stop there. The new proxies would reach only that node, and serve nothing.
+*/ -}}
+{{- define "ironkv.mustKeepTls" -}}
+{{- $set := last . -}}
+{{- with first . -}}
+{{- if and (dig "status" "readyReplicas" 0 $set) (ne (int .Values.allowDowntimeInRevision) .Release.Revision) -}}
+  {{- $hasTls := eq (first $set.spec.template.spec.containers).readinessProbe.httpGet.scheme "HTTPS" -}}
+  {{- if ne $hasTls .Values.tls.enabled -}}
+    {{- fail (printf "this upgrade would change tls.enabled to %t, but nodes with and without TLS cannot connect to each other. If you have forgotten your values, pass them again. To make the change, which stops the service until you have replaced all pods, add --set allowDowntimeInRevision=%d, and then run: %s" .Values.tls.enabled .Release.Revision (include "ironkv.replaceAllNodes" .)) -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{- define "ironkv.statefulSet" -}}
 {{- $name := include "ironkv.shardName" . -}}
 {{- /* Without access to Kubernetes, as in `helm template`, the present number is unknown. */ -}}
@@ -36,6 +52,7 @@ first, even if another pod is down, and ignores the PodDisruptionBudget. It then
 {{- $pod := include "ironkv.nodePod" . -}}
 {{- $checksum := fromYaml $pod | toJson | sha256sum | trunc 12 -}}
 {{- if ne $checksum (dig "metadata" "annotations" "ironkv/pod-checksum" "" $present) -}}
+{{- include "ironkv.mustKeepTls" (list . $present) -}}
 {{- include "ironkv.mustSurviveRollout" (list . $present) -}}
 {{- end -}}
 {{- /* A job restores all shards together, before they have pods. */ -}}
