@@ -14,6 +14,7 @@ import pytest
 import yaml
 
 from ironkv.cli.__main__ import main
+from ironkv.cli.online.connection_options import with_environment
 from ironkv.cli.parser import parse
 from ironkv.config import sources
 from ironkv.config.settings import ConfigError, Settings
@@ -481,3 +482,15 @@ def test_an_ordinary_job_uses_the_volume_of_the_backups_immediately() -> None:
 def test_pods_behind_a_service_keep_listening_until_the_service_has_dropped_them() -> None:
     for pod in pods_of(objects(REQUIRED)):
         assert pod["spec"]["containers"][0]["lifecycle"]["preStop"]["exec"]["command"][0] == "sleep"
+
+
+def test_tools_in_a_pod_use_tls_without_options(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The commands of the guide and of Helm's notes have no options for TLS."""
+    (container,) = one(objects(EVERYTHING), "StatefulSet")["spec"]["template"]["spec"]["containers"]
+    for each in container["env"]:
+        monkeypatch.setenv(each["name"], each.get("value", ""))
+    options = with_environment(parse(["status"]))
+    assert (options.tls, options.sni) == (True, "ironkv.ironkv.svc")
+    assert [options.cacert, options.cert, options.key] == [
+        f"/etc/ironkv/tls/{name}" for name in ("ca.crt", "tls.crt", "tls.key")
+    ]

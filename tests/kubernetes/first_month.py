@@ -122,7 +122,7 @@ class NewUser(Operator):
         shop = self.shop
         shop.helm("upgrade", {"settings.limits.maxclient": 500})
         until(lambda: container_of(shop.get("pods", "shop-2")).get("restartCount"), "the failure of shop-2")
-        said = ironkv(shop, f"status --tls --cacert /etc/ironkv/tls/ca.crt --sni shop.{self.namespace}.svc")
+        said = ironkv(shop, "status")
         assert f"kubectl -n {self.namespace} describe pod shop-2" in said, said
         time.sleep(15)  # longer than this kubelet takes to update the files of a ConfigMap
         crash("shop-0")

@@ -53,8 +53,7 @@ class ShardOperator(Operator):
     """The steps."""
 
     def _ironkv(self, release: Release, words: str) -> str:
-        tls = f"--tls --cacert /etc/ironkv/tls/ca.crt --sni {release.name}.{self.namespace}.svc"
-        script = f"IRONKV_PASSWORD=$IRONKV_SERVER_REQUIREPASS ironkv {words} {tls}"
+        script = f"IRONKV_PASSWORD=$IRONKV_SERVER_REQUIREPASS ironkv {words}"
         return release.kubectl("exec", f"{release.name}-0", "--", "sh", "-c", script)
 
     def _slots(self, release: Release) -> list[int]:

@@ -70,6 +70,13 @@ spec:
         - name: IRONKV_{{ $variable }}
           valueFrom: {secretKeyRef: {name: {{ include "ironkv.secret" $ }}, key: previous-{{ $key }}, optional: true}}
         {{- end }}
+        {{- if .Values.tls.enabled }}
+        # For `ironkv status` and the other tools under `kubectl exec`.
+        - {name: IRONKV_CACERT, value: /etc/ironkv/tls/ca.crt}
+        - {name: IRONKV_CERT, value: /etc/ironkv/tls/tls.crt}
+        - {name: IRONKV_KEY, value: /etc/ironkv/tls/tls.key}
+        - {name: IRONKV_SNI, value: {{ include "ironkv.fullname" . }}.{{ .Release.Namespace }}.svc}
+        {{- end }}
         {{- with include "ironkv.userVariables" . }}
         {{- trim . | nindent 8 }}
         {{- end }}
