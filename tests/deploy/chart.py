@@ -31,8 +31,6 @@ HEAD: Final = """\
 #   sed "s,registry.example,YOUR-REGISTRY," deploy/kubernetes/ironkv.yaml | kubectl apply -f -
 """
 SCHEMA: Final = CHART / "values.schema.json"
-TEXT_OR_NUMBER: Final = {"type": ["string", "number"]}
-"""Helm turns `--set auth.password=1234` into a number."""
 RULES: Final[dict[str, Any]] = {
     "onFollowerWrite": {"enum": ["forward", "redirect", "readonly", "reject"]},
     "antiAffinity": {"enum": ["required", "preferred"]},
@@ -43,7 +41,7 @@ RULES: Final[dict[str, Any]] = {
         "propertyNames": {"pattern": "^[a-z0-9]([a-z0-9-]*[a-z0-9])?$", "not": {"const": "default"}},
         "additionalProperties": {"type": "string"},
     },
-    **dict.fromkeys(("image.tag", "auth.password", "auth.httpToken", "restore.at"), TEXT_OR_NUMBER),
+    "restore.at": {"type": ["string", "number"]},
 }
 """Schemas of the values whose default does not say what is allowed."""
 OF_KUBERNETES: Final = ("resources", "podSecurityContext", "securityContext")

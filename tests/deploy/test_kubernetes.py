@@ -215,6 +215,9 @@ def test_secrets_can_be_supplied() -> None:
         ({**REQUIRED, "proxy": {"enabled": True, "failFastPort": 6379}}, "failFastPort must be a port"),
         ({**REQUIRED, "proxy": {"enabled": True, "failFastPort": True}}, "failFastPort.*want integer"),
         (REQUIRED | {"backup": {"enable": True}}, "backup.*'enable' not allowed"),
+        # Helm stores a number as a float, so the next upgrade would change the text to 1.2345678e+07.
+        (REQUIRED | {"auth": REQUIRED["auth"] | {"password": 12345678}}, "password.*want string"),
+        (REQUIRED | {"image": REQUIRED["image"] | {"tag": 1234567}}, "tag.*want string"),
         (REQUIRED | {"replicaCount": 5}, "'replicaCount' not allowed"),
         (REQUIRED | {"antiAffinity": "soft"}, "antiAffinity.*must be one of"),
     ],

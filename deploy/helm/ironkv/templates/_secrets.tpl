@@ -14,7 +14,7 @@ which the nodes accept as well. The result is kept in .Values, so that all templ
     {{- range $key, $given := dict "password" $auth.password "cluster-secret" $auth.clusterSecret "http-token" $auth.httpToken -}}
       {{- $old := get $there $key -}}
       {{- $previous := get $there (print "previous-" $key) -}}
-      {{- $value := $given | default "" | toString | b64enc | default $old -}}
+      {{- $value := $given | default "" | b64enc | default $old -}}
       {{- if and $old (ne $value $old) -}}
         {{- if $auth.dropPrevious -}}
           {{- fail (printf "the running pods do not know the new %s, and need the old one until all have restarted: add --set auth.dropPrevious=false" $key) -}}
