@@ -452,7 +452,7 @@ metadata:
     app.kubernetes.io/version: 1.0.0-rc.1
   annotations:
     ironkv/volume-size: "20Gi"
-    ironkv/pod-checksum: "c026e5e60471"
+    ironkv/pod-checksum: "a58b90a05c8c"
 spec:
   serviceName: ironkv-nodes
   replicas: 3
@@ -562,10 +562,13 @@ spec:
             readOnlyRootFilesystem: true
           volumeMounts:
             - {name: data, mountPath: /data}
+            # The node's record of the members. It is lost with the pod, so the founders also get `join` when the cluster grows.
+            - {name: member-record, mountPath: /data.members}
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/ironkv/nodes, readOnly: true}
             - {name: secret, mountPath: /etc/ironkv/secret, readOnly: true}
       volumes:
+        - {name: member-record, emptyDir: {}}
         - {name: tmp, emptyDir: {}}
         - {name: config, configMap: {name: ironkv-members}}
         - name: secret

@@ -226,6 +226,20 @@ def test_pods_of_the_previous_chart_keep_their_settings_until_they_are_replaced(
     assert path not in release.objects
 
 
+def test_founders_join_once_the_cluster_exists_and_has_other_nodes(release: Installed) -> None:
+    def joining_pods() -> int:
+        files = release.objects["/api/v1/namespaces/prod/configmaps/ironkv-members"]["data"]
+        return sum("join = " in text for text in files.values())
+
+    for _ in range(2):  # the second time corrects an installation that has never become ready
+        release.apply(replicas=5)
+        assert joining_pods() == 2
+    release.set_ready(0, 1, 2, 3, 4)
+    for _ in range(2):  # the second time is during an outage
+        release.apply(replicas=5)
+        assert joining_pods() == 5
+
+
 def test_notes_lead_to_the_proxy_and_out_of_a_stuck_rollout(release: Installed) -> None:
     notes = release.apply()["notes"]
     assert notes.startswith("Clients: ironkv-proxy.prod.svc:6379. Web processes use port 6380")

@@ -150,6 +150,16 @@ class NewUser(Operator):
         run("helm", "rollback", "shop", "-n", self.namespace)  # as the message says
         shop.helm("upgrade", {"backup.keepDays": 20})
         assert len(shop.pods()) == 5
+        assert "cannot be written" not in shop.kubectl("logs", "shop-0")
+
+    def replace_the_volume_of_a_founder(self) -> None:
+        """Since the growth, the founders have `join` in their settings."""
+        shop = self.shop
+        shop.kubectl("delete", "pvc", "data-shop-0", "--wait=false")
+        shop.kubectl("delete", "pod", "shop-0")
+        until(lambda: is_ready(shop.get("pods", "shop-0")), "shop-0 with a new volume")
+        shop.wait_for_voters(5)
+        assert shop.call("GET", "kept", pod=shop.get("pods", "shop-0")) == b"yes"
 
     def start_a_proxy_without_the_only_founder(self) -> None:
         copy = self.copy
@@ -232,7 +242,8 @@ def main() -> None:
         for step in (
             user.prepare, user.correct_image_and_anti_affinity, user.reinstall_with_backups_as_flux_does,
             user.connect_with_the_url, user.misspell_a_setting, user.upgrade_while_a_pod_is_down,
-            user.roll_back_after_growth, user.start_a_proxy_without_the_only_founder,
+            user.roll_back_after_growth, user.replace_the_volume_of_a_founder,
+            user.start_a_proxy_without_the_only_founder,
             user.migrate_from_redis, user.run_the_sidecar_of_the_guide,
         ):  # fmt: skip
             step()
