@@ -240,6 +240,11 @@ def test_founders_join_once_the_cluster_exists_and_has_other_nodes(release: Inst
         assert joining_pods() == 5
 
 
+def test_confirmation_of_a_removal_does_not_outlast_the_next_growth(release: Installed) -> None:
+    release.apply(shrinkTo=3)
+    release.refuses("shrinkTo=0", replicas=5, shrinkTo=3)
+
+
 def test_notes_lead_to_the_proxy_and_out_of_a_stuck_rollout(release: Installed) -> None:
     notes = release.apply()["notes"]
     assert notes.startswith("Clients: ironkv-proxy.prod.svc:6379. Web processes use port 6380")

@@ -45,6 +45,9 @@ connect to the others, so the rollout would stop there. The new proxies would re
 {{- if and (lt $replicas $now) (ne $replicas (int .Values.shrinkTo)) -}}
 {{- fail (printf "first remove the last %d nodes from the cluster, %s-%d first: `ironkv members remove`. Otherwise they stay members, and the others could lose their majority. Then add --set shrinkTo=%d" (sub $now $replicas) $name (sub $now 1) $replicas) -}}
 {{- end -}}
+{{- if and .Values.shrinkTo (gt $replicas $now) (gt $replicas (int .Values.shrinkTo)) $now -}}
+{{- fail "shrinkTo is left over from an earlier upgrade, and would later let you delete the pods of members: add --set shrinkTo=0" -}}
+{{- end -}}
 {{- $size := toString .Values.persistence.size -}}
 {{- if ne $size (dig "metadata" "annotations" "ironkv/volume-size" $size $present) -}}
 {{- fail (printf "Kubernetes cannot change the volumes of a StatefulSet. Enlarge each claim with `kubectl patch pvc`, run `kubectl -n %s delete statefulset %s --cascade=orphan`, which keeps the pods running, and repeat this upgrade (docs/guides/kubernetes.md)" .Release.Namespace $name) -}}
