@@ -43,9 +43,10 @@ commonLabels: {}
 # clients), reject.
 onFollowerWrite: forward
 
-# More settings, as in config/default.toml, with one map for each section. They become arguments of the nodes.
+# More settings, as in config/default.toml, with one map for each section. They become arguments of the nodes. A change of
+# raft.election_timeout_ms needs three upgrades (docs/guides/upgrade.md#changing-the-election-timeout).
 #   settings:
-#     raft: {election_timeout_ms: 1000}
+#     server: {timeout: 300}
 #     limits: {maxclients: 20000}
 settings: {}
 
