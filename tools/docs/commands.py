@@ -71,7 +71,8 @@ DIFFERING: Final = {
     "GEOSEARCH, GEOSEARCHSTORE": "without BYPOLYGON of Valkey 9",
     "ACL SETUSER": "without Valkey 9.1's permissions for databases (`db=`). If a selector opens inside another selector, it "
     "replaces the outer one",
-    "CLIENT KILL, CLIENT LIST": "without the additional filters of Valkey 9, such as NAME and IP",
+    "CLIENT KILL": "without the additional filters of Valkey 9, such as NAME and IP",
+    "CLIENT LIST": "has the same fields as CLIENT INFO, and lacks the additional filters of Valkey 9, such as NAME and IP",
     "SELECT": "with shards, only database 0 exists. The same holds for clients that connect directly to a node with "
     '`on_follower_write = "redirect"`',
     "BGREWRITEAOF, BGSAVE, SAVE": "takes a snapshot, after waiting for one that is in progress. Acknowledged writes are on disk even without a snapshot",
