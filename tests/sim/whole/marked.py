@@ -11,7 +11,7 @@ the replies, close its sending side, or leave. These are the checks (`request_ru
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -77,6 +77,18 @@ class MarkedRequests:
         cluster.world.after(STALL_MS, lambda: computer.resume() if computer.life == life else None)
         return True
 
+    def drain(self, members: Set[str], storm_ms: float) -> None:
+        """Let the failover timeout pass for requests at nodes that were removed, and can reach no leader.
+
+        The timeout begins anew when such a node hears of a leader, which may be only after the storm.
+        """
+        world = self.cluster.world
+        for request in self._requests.values():
+            node = request.node
+            if not request.is_over and node is not None and node.process and node.name not in members:
+                timeout_ms = node.process.settings.server.failover_timeout_ms / node.rate
+                world.run_until(max(world.now, storm_ms + timeout_ms + 1000))
+
     def check(self, values_of: Callable[[bytes], list[bytes]]) -> None:
         """Judge all requests, given a function that returns the final contents of a list in database 0."""
         for request in self._requests.values():
@@ -117,19 +129,20 @@ class MarkedRequest(asyncio.Protocol):
         self._hit_terms: set[int] = set()
         self._is_closed = self._was_abandoned = False
         self._sender: ProxyClient | None = None
-        self._node: Computer | None = None
+        self.node: Computer | None = None
+        """Node that the client is connected to; None for the proxy."""
         if chance.random() < 0.4:
             self._since = proxies.note_term()
             self._sender = proxies.accept(self)
         else:
             running = [each for each in cluster.computers.values() if each.running]
-            self._node = chance.choice([*running, *cluster.leaders()])
-            assert self._node.core is not None
-            self._since = self._node.core.term
-            proxies.connect_to(self._node, self)
+            self.node = chance.choice([*running, *cluster.leaders()])
+            assert self.node.core is not None
+            self._since = self.node.core.term
+            proxies.connect_to(self.node, self)
 
     def __str__(self) -> str:
-        way = "the proxy" if self._node is None else self._node.name
+        way = "the proxy" if self.node is None else self.node.name
         return f"{self._mark.decode()} ({self._form}, through {way}, its client {self._ends})"
 
     @property
@@ -149,10 +162,10 @@ class MarkedRequest(asyncio.Protocol):
         self._reader.feed(data)
         for reply in iter(self._reader.gets, ...):
             self.replies.append(reply)
-            if is_refusal(reply) and self._node is None:
+            if is_refusal(reply) and self.node is None:
                 self._proxies.check_refusal(str(self), self._since)
-            elif is_refusal(reply) and self._node is not None:
-                check_refusal_of_node(str(self), self._node, self._since)
+            elif is_refusal(reply) and self.node is not None:
+                check_refusal_of_node(str(self), self.node, self._since)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._is_closed = True
@@ -180,7 +193,7 @@ class MarkedRequest(asyncio.Protocol):
         assert computer.core is not None
         term = computer.core.term
         has_run = release()
-        if not has_run and computer is self._node:
+        if not has_run and computer is self.node:
             self._hit_terms.discard(term)
 
     def check(self, values: list[bytes]) -> None:
