@@ -55,6 +55,11 @@ class Streams:
             self._break(stream)
         if not stream.is_broken:  # otherwise the sender does not know it yet
             self._carry(stream, partial(self._arrive, stream, frame))
+        elif stream.receiver.process is not None and stream.receiver.life != stream.receiver_life:
+            # Raft's messages do not use the streams, so they may already reach the restarted process. A real
+            # process gets them on this connection, and would notice its loss.
+            stream.receiver_life = stream.receiver.life
+            stream.has_receiver_noticed = False
         return True
 
     def _connect(self, sender: Computer, receiver: Computer) -> Stream | None:
