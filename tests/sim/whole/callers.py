@@ -152,7 +152,6 @@ class Caller:
     def send(self, requests: list[Request]) -> None:
         computer = self.computer
         transport = self._transport
-        world = self.cluster.world
         assert computer is not None
         assert transport is not None
         self.waiting.extend(requests)
@@ -162,14 +161,18 @@ class Caller:
         if self.cluster.trace:
             asked = "; ".join(shown(args)[:400] for each in requests for args in each.commands)
             self.cluster.tell(f"{self.name} → {computer.name} {asked}")
-        self._timeout += 1
-        timeout = self._timeout
         chance = self.cluster.chance
         cut = chance.randrange(len(data)) if chance.random() < 0.1 else len(data)
         for part in (data[:cut], data[cut:]):
             if part:
                 transport.send(part)
+        self.start_timeout(computer)
 
+    def start_timeout(self, computer: Computer) -> None:
+        """Give up on the open requests after `timeout_ms` from now, instead of at an earlier deadline."""
+        world = self.cluster.world
+        self._timeout += 1
+        timeout = self._timeout
         asked_at = world.now
 
         def give_up() -> None:

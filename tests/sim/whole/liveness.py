@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 from ironkv.raft.voters import majority
 from tests.sim.checks import must
 from tests.sim.whole import retrying_clients, second_cluster, seeds, slowness
-from tests.sim.whole.callers import Caller, Request
+from tests.sim.whole.callers import Caller, Request, Wire
 from tests.sim.whole.tcp import PACKET_MAX, Tcp
 
 if TYPE_CHECKING:
@@ -85,6 +85,12 @@ class Customer(Caller):
         return (
             self._home if leader is None or self.cluster.mode == "forward" else self.cluster.computers[leader]
         )
+
+    def told(self, transport: Wire, data: bytes) -> None:
+        super().told(transport, data)
+        # A node may begin the GET only after it has answered the SET, and each request has its own timeout.
+        if self.computer is not None and self.waiting and self.waiting[0].replies:
+            self.start_timeout(self.computer)
 
     def take(self, request: Request) -> None:
         written, read = request.replies

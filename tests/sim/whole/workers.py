@@ -128,7 +128,8 @@ class Workers:
                 # A command that a lost leader was running may have taken an element. It waits for its reply
                 # like any other write, and `_note_attempt` checks that it does not block again.
                 forwarded = client.state(ForwardedClient)
-                is_in_doubt = forwarded and forwarded.request_group and forwarded.request_group.tried_in
+                request_group = forwarded.request_group if forwarded else None
+                is_in_doubt = request_group and (request_group.tried_in or request_group.ticket)
                 waits = client.waits_for is not None if has_leader else client.blocked and not is_in_doubt
                 is_kept = waits and client.ending and not client.closing
                 must(not is_kept, f"{name} keeps a blocked client that has left")
