@@ -55,7 +55,7 @@ def offer(fields: dict[str, Any]) -> bytes:
 
 
 GOOD: dict[str, Any] = {
-    "index": 500, "term": 1, "base": 0, "stamp_ms": 5, "digest": b"d" * 16, "members": ["node1", "node2"],
+    "index": 500, "term": 1, "base": 0, "stamp_ms": 5, "digest": b"d" * 16, "membership": [0, b""],
     "taken_ms": 0, "took_ms": 0, "keys": 1, "bytes_written": 1,
 }  # fmt: skip
 

@@ -21,7 +21,6 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.tables import encoding_limits
 from ironkv.state.tables.encoding_limits import EncodingLimits
-from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.types import lists, overlay, zsets
 from ironkv.state.types.hashes import Hash
 from ironkv.state.types.lists import List
@@ -309,7 +308,7 @@ def _id(stream: Stream, number: int) -> int:
 
 
 def _add(stream: Stream, number: int) -> None:
-    stream.add(stream.last_id + 1 + number % 2, [b"f" if number % 5 else b"g", word(number)], LEVEL)
+    stream.add(stream.last_id + 1 + number % 2, [b"f" if number % 5 else b"g", word(number)])
 
 
 def _group(stream: Stream, number: int) -> ConsumerGroup:

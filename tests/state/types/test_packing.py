@@ -91,7 +91,7 @@ def test_both_forms_have_the_same_image(line: str, encoding: bytes) -> None:
         assert state(each) == image
 
 
-def test_images_are_those_of_version_0_2() -> None:
+def test_packing_does_not_change_the_images_of_a_snapshot() -> None:
     keyspace = applied("HSET {k}h f v", "SADD {k}s 7", "ZADD {k}z 1 m", "RPUSH {k}l e").keyspace
     keyspace.pack_oldest()
     assert [*state(keyspace).values()] == [

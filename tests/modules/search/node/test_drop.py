@@ -8,11 +8,9 @@ import pytest
 
 from ironkv.modules.search.commands import drop, views
 from ironkv.modules.search.state.indexer import indexer_of
-from ironkv.state.commands.scripting.effects import EFFECTS, apply_effects
 from ironkv.state.machine.items import Prepared
 from tests.modules.search.node.requests import CREATE, fill
 from tests.node.virtual import Client, Cluster, Maker
-from tests.state.commands.local import Local
 
 DD = "FT.DROPINDEX i DD"
 
@@ -131,7 +129,7 @@ def test_a_drop_that_a_new_leader_commits_is_not_decided_again(cluster: Cluster,
     assert forwarded.take() == [b"OK", b"OK", 1]
 
 
-def test_the_log_has_only_commands_of_version_0_4(
+def test_the_log_has_plain_deletions_instead_of_dd(
     cluster: Cluster, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(drop, "KEYS_PER_DEL", 2)
@@ -148,12 +146,3 @@ def test_the_log_has_only_commands_of_version_0_4(
         indexer_of(follower.keyspace).indexes[b"i"].restart()
     cluster.automatic_disk = True
     assert keys_on_all_nodes(cluster) == "d:bad"
-
-
-def test_an_entry_of_version_0_4_still_deletes_by_prefix_and_type() -> None:
-    local = Local()
-    for line in (CREATE, "HSET d:1 n 1", "HSET d:bad n x", "SET d:string 1"):
-        local.do(line)
-    with local.keyspace.writing():
-        apply_effects(local.db, [EFFECTS, [DD.encode().split()]], local.keyspace.stamp_ms)
-    assert [*local.db.keys()] == [b"d:string"]

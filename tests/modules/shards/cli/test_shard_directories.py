@@ -313,7 +313,7 @@ def test_large_key_of_an_import_is_built_in_its_own_slot(key: bytes) -> None:
 
 @pytest.mark.system
 @pytest.mark.parametrize("is_trimmed", [False, True])
-def test_logs_that_version_0_3_has_archived_are_ordered_by_their_uploads(
+def test_logs_without_a_recorded_history_are_ordered_by_their_uploads(
     pair: Pair, tmp_path: Path, is_trimmed: bool
 ) -> None:
     """They have no record of their histories, and the later one has the earlier last write."""
