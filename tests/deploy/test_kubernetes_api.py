@@ -206,7 +206,7 @@ def test_tls_changes_only_with_a_confirmed_downtime(release: Installed, has_tls:
     release.apply(tls=after)
     release.apply(tls=before)  # no pod has become ready
     release.set_ready(0, 1, 2)
-    release.refuses("allowDowntimeInRevision=3, and then run: kubectl -n prod delete pods", tls=after)
+    release.refuses("allowDowntimeInRevision=3, and then run: kubectl -n prod delete statefulsets", tls=after)
     release.apply(tls=after, allowDowntimeInRevision=3)
 
 
@@ -249,7 +249,7 @@ def test_notes_lead_to_the_proxy_and_out_of_a_stuck_rollout(release: Installed) 
     notes = release.apply()["notes"]
     assert notes.startswith("Clients: ironkv-proxy.prod.svc:6379. Web processes use port 6380")
     assert "the loss of a proxy's pod disconnects its clients" in notes
-    assert "kubectl -n prod delete pods --selector=" in release.apply()["notes"]
+    assert "kubectl -n prod delete statefulsets " in release.apply()["notes"]
 
 
 def test_rollback_waits_for_the_check_of_the_members(release: Installed) -> None:

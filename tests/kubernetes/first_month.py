@@ -89,9 +89,8 @@ class NewUser(Operator):
             shop.helm("upgrade", {"backup.enable": "true"})
         notes = shop.helm("upgrade", {"image.tag": CHART_VERSION, "antiAffinity": "preferred"})
         assert f"Clients: shop-proxy.{self.namespace}.svc:6379" in notes
-        (command,) = re.findall(r"kubectl .* delete pods .*", notes)
-        for _ in range(2):  # as the notes say, instead of waiting five minutes for the scheduler
-            run("sh", "-c", command)
+        (command,) = re.findall(r"kubectl .* delete statefulsets .*", notes)
+        run("sh", "-c", command)
         until(lambda: ready_replicas(shop) == 3, "the corrected pods")
         shop.call("SET", "kept", "yes")
 

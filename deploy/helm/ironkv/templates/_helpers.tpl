@@ -79,9 +79,12 @@ affinity:
 {{ include "ironkv.fullname" . }}{{ if (.Values.proxy).enabled }}-proxy{{ end }}
 {{- end -}}
 
-{{/* Command that restarts all nodes together. */}}
+{{/*
+Command that restarts all nodes together, with the template of this revision. Deleting only the pods is not enough, because
+Kubernetes recreates some of them with their old template. The rollback to the same revision creates the StatefulSets again.
+*/}}
 {{- define "ironkv.replaceAllNodes" -}}
-kubectl -n {{ .Release.Namespace }} delete pods --selector='app.kubernetes.io/instance={{ .Release.Name }},app.kubernetes.io/name in ({{ .Chart.Name }},{{ .Chart.Name }}-shard)'
+kubectl -n {{ .Release.Namespace }} delete statefulsets --cascade=foreground --selector='app.kubernetes.io/instance={{ .Release.Name }},app.kubernetes.io/name in ({{ .Chart.Name }},{{ .Chart.Name }}-shard)' && helm -n {{ .Release.Namespace }} rollback {{ .Release.Name }} {{ .Release.Revision }} --no-hooks
 {{- end -}}
 
 {{- define "ironkv.image" -}}
