@@ -1131,6 +1131,13 @@ PLANTS: Final = (
         SLOW_DISKS,
     ),
     Plant(
+        "a transfer is aborted while its target makes a checkpoint on a slow disk",
+        "raft/leader.py",
+        "min(SAME_DISK_RATIO * own_write_ms, TRANSFER_STORE_MS)",
+        "min(2 * own_write_ms, TRANSFER_STORE_MS)",
+        SLOW_DISKS,
+    ),
+    Plant(
         "a follower repeats a fetch while the answer is on its way",
         "storage/snapshots/transfer.py",
         "[KEEP, self._manifest.index])",

@@ -196,6 +196,37 @@ def test_a_requested_transfer_waits_for_slow_disks(cluster: Cluster, leader: Vir
     assert target.leading
 
 
+def test_a_requested_transfer_waits_for_a_checkpoint_of_the_target(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    """The target's checkpoint takes four fsyncs of 400 ms, and the last entry waits behind it."""
+    target = cluster.followers()[0]
+    target_writes_ms = iter([400, 1_600])
+    slow_down(cluster, lambda node: next(target_writes_ms, 400) if node is target else 400)
+    leader.client().send("INCR n")
+    cluster.advance(450)
+    for _ in range(2):
+        leader.client().send("INCR n")
+        cluster.advance(10)
+    leader.driver.transfer(target.id)
+    cluster.advance(5_000)
+    assert target.leading
+
+
+@pytest.mark.parametrize(("sync_ms", "limit_ms"), [(0, 400), (400, 3_000), (5_000, 16_500)])
+def test_a_transfer_to_a_hanging_disk_is_aborted(
+    cluster: Cluster, leader: VirtualNode, sync_ms: int, limit_ms: int
+) -> None:
+    target = cluster.followers()[0]
+    slow_down(cluster, lambda node: 1e9 if node is target else sync_ms)
+    leader.client().send("INCR n")
+    cluster.advance(sync_ms + 50)
+    leader.driver.transfer(target.id)
+    cluster.advance(limit_ms)
+    assert leader.leading
+    assert not leader.driver.transferring
+
+
 def test_writes_wait_for_the_hanging_disk_of_a_single_server(make_cluster: Maker) -> None:
     cluster = make_cluster(1).boot()
     server = cluster.elect()
