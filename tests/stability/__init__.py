@@ -1,10 +1,11 @@
 """What every version 1.x keeps (docs/reference/stability.md).
 
-    test_data     this version loads the recorded data sets, with the same keys, values and TTLs
-    test_files    each file of a data directory has a format version, or may be deleted
-    test_names    no command, setting, option, exit status or metric of an earlier 1.x has disappeared
-    contents      reads all data of a cluster with ordinary commands
-    record        writes the data set of this version: `python -m tests.stability.record`
+    test_data         this version loads the recorded data sets, with the same keys, values and TTLs
+    test_files        each file of a data directory has a format version, or may be deleted
+    test_names        no command, setting, option, exit status or metric of an earlier 1.x has disappeared
+    test_json_fields  no field that a subcommand prints with `--json` has disappeared
+    contents          reads all data of a cluster with ordinary commands
+    record            writes the data set of this version: `python -m tests.stability.record`
 
 A data set is the file `written-by-VERSION.tar.xz`:
 
