@@ -76,7 +76,7 @@ class RaftCommands(Feature):
 
         The reply is OK as soon as the transfer has begun, or if the named node already leads. If a Lua script
         is running, the leader first gives it one second to finish, or no time with FORCE. If the transfer has
-        not succeeded one election timeout later, the leader abandons it.
+        not succeeded one election timeout later, the leader abandons it. On slow disks, it waits longer.
 
         A node that is named by `id` keeps the leadership until the next election, even if another node has a
         higher `raft.priority`. With NOPIN, the new leader remains free to hand the leadership on by itself,
