@@ -98,7 +98,9 @@ class BackgroundCountdown(Countdown):
             if event == "return" and frame is self._spared:
                 self._spared = None
         elif event == "call" and code.co_filename.startswith(PACKAGE):
-            if self._left <= 0 and not code.co_flags & inspect.CO_GENERATOR:
+            # The caller of `Runner._result` turns even an exception at its entry into the script's reply.
+            may_raise = not code.co_flags & inspect.CO_GENERATOR and code.co_qualname != "Runner._result"
+            if self._left <= 0 and may_raise:
                 self.raised_in = code.co_qualname
                 raise self._error
             self._left -= 1

@@ -419,6 +419,13 @@ class Process(OpenNode):
         self._creep = 0.0
         self.persistence.monotonic_ms = self._creeping_ms  # type: ignore[method-assign]
 
+    def _check_internal_error(self, work: object, error: Exception) -> None:
+        """Allow a further exception once a planted one has left some work half done, as a real node does."""
+        if self.may_hang and not isinstance(error, Violation):
+            self._add_internal_error(work, error)
+        else:
+            super()._check_internal_error(work, error)
+
     def _creeping_ms(self) -> float:
         """Return a time that advances with each call.
 

@@ -44,6 +44,13 @@ RESTART_MS: Final = 1_500.0
 """Mean time after which the operator restarts a node that asks for it."""
 
 
+def _was_caught_by_snapshot(error: Planted) -> bool:
+    """Return whether a snapshot has caught this lack of memory. The node then needs no restart."""
+    trace = error.__traceback__  # begins at the function that has caught the exception
+    catcher = "" if trace is None else trace.tb_frame.f_code.co_qualname
+    return isinstance(error, MemoryError) and catcher in ("CaptureEncoder.step", "Capture._detach")
+
+
 class Exceptions:
     """The exceptions of one run."""
 
@@ -119,13 +126,14 @@ class Exceptions:
     def _run_with_countdown(self, work: Callable[[], object], on_failure: Callable[[str], None]) -> None:
         """Run `work`. If the exception is raised, call `on_failure` with a description."""
         kind = self._chance.choice((Planted, PlantedMemoryError))
-        countdown = BackgroundCountdown(int(self._chance.expovariate(1 / MEAN_CALLS)), kind("planted"))
+        error = kind("planted")
+        countdown = BackgroundCountdown(int(self._chance.expovariate(1 / MEAN_CALLS)), error)
         countdown.start(sys._getframe())
         try:
             work()
         finally:
             sys.setprofile(None)
-            if countdown.raised_in:
+            if countdown.raised_in and not _was_caught_by_snapshot(error):
                 on_failure(f"a {kind.__name__} in {countdown.raised_in}")
 
     def _is_hit(self, work: object) -> bool:
