@@ -1138,6 +1138,13 @@ PLANTS: Final = (
         SLOW_DISKS,
     ),
     Plant(
+        "a transfer asks its target only once to take over",
+        "raft/leader.py",
+        "self.transfer.asked = False",
+        "pass",
+        SLOW_DISKS,
+    ),
+    Plant(
         "a follower repeats a fetch while the answer is on its way",
         "storage/snapshots/transfer.py",
         "[KEEP, self._manifest.index])",

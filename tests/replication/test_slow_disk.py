@@ -227,6 +227,24 @@ def test_a_transfer_to_a_hanging_disk_is_aborted(
     assert not leader.driver.transferring
 
 
+def test_a_restarted_target_is_asked_again_to_take_over_while_clients_read(
+    cluster: Cluster, leader: VirtualNode
+) -> None:
+    """The target ignores the first request, and the rounds for the reads leave no time for a heartbeat."""
+    name = cluster.followers()[0].id
+    cluster.crash(name)
+    slow_down(cluster, lambda node: 2_000 if node is leader else 5)
+    leader.client().send("INCR n")
+    cluster.advance(1_900)
+    target = cluster.boot(name).nodes[name]
+    slow_down(cluster, lambda node: 2_000 if node is leader else 5)
+    leader.driver.transfer(name)
+    for _ in range(30):
+        leader.client().send("GET n")
+        cluster.advance(20)
+    assert target.leading
+
+
 def test_writes_wait_for_the_hanging_disk_of_a_single_server(make_cluster: Maker) -> None:
     cluster = make_cluster(1).boot()
     server = cluster.elect()
