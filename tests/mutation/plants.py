@@ -1133,8 +1133,8 @@ PLANTS: Final = (
     Plant(
         "a transfer is aborted while its target makes a checkpoint on a slow disk",
         "raft/leader.py",
-        "min(SAME_DISK_RATIO * own_write_ms, TRANSFER_STORE_MS)",
-        "min(2 * own_write_ms, TRANSFER_STORE_MS)",
+        "min(SAME_DISK_RATIO * own_write_ms, 2 * STORE_MS)",
+        "min(2 * own_write_ms, 2 * STORE_MS)",
         SLOW_DISKS,
     ),
     Plant(
