@@ -4654,6 +4654,13 @@ PLANTS: Final = (
         ("tests/features/forwarding/test_failover.py",),
     ),
     Plant(
+        "a client that leaves a former leader keeps the observers of its forwarded write",
+        "features/forwarding/former_leader.py",
+        "client.end_observing()",
+        "pass",
+        ("tests/features/forwarding/test_failover.py",),
+    ),
+    Plant(
         "V3: a user creates itself behind its deletion",
         "server/writes.py",
         "            if client.pending or self.user_changes.must_wait(client):\n",

@@ -110,6 +110,8 @@ class _TakenItems(State):
 
     def on_leave(self, client: Client) -> None:
         self.batch.release()
+        if client.batch is self.batch:  # nothing delivers its replies now, even if this node leads again
+            client.end_observing()
 
 
 class FormerLeader:

@@ -157,6 +157,30 @@ def test_request_to_a_deposed_leader_happens_once(cluster: Cluster, is_replicate
     _check(cluster, client, case)
 
 
+def test_observer_of_a_write_is_told_if_its_client_leaves_a_deposed_leader_that_leads_again(
+    cluster: Cluster,
+) -> None:
+    cluster.isolate("node1")
+    node = cluster.nodes["node1"]
+    client = node.client()
+    seen: list[object] = []
+    client.connection.observe_next_reply(seen.append)
+    client.send("INCR n")
+    cluster.advance(3_000)
+    assert cluster.leader().client().ask("CLIENT PAUSE 60000 WRITE") == [b"OK"]
+    cluster.heal()
+    cluster.advance(200)  # node1 learns that its batch is refused, and forwards the INCR, which waits
+
+    def vanish_if_leading() -> None:
+        if node.leading:
+            client.vanish()
+
+    node.group.events.role_changed.subscribe(vanish_if_leading)
+    cluster.elect("node1")
+    cluster.advance(1_000)
+    assert [str(reply) for reply in seen] == [UNKNOWN]
+
+
 def test_writes_of_a_deposed_leader_beyond_the_new_log_need_no_further_entry(cluster: Cluster) -> None:
     cluster.isolate("node1")
     clients = [cluster.nodes["node1"].client() for _ in range(4)]
