@@ -4661,6 +4661,13 @@ PLANTS: Final = (
         ("tests/features/forwarding/test_failover.py",),
     ),
     Plant(
+        "a client that leaves a former leader loses the observers of a later write",
+        "features/forwarding/former_leader.py",
+        "if client.batch is self.batch:",
+        "if True:",
+        ("tests/features/audit/test_audit.py",),
+    ),
+    Plant(
         "V3: a user creates itself behind its deletion",
         "server/writes.py",
         "            if client.pending or self.user_changes.must_wait(client):\n",

@@ -123,6 +123,28 @@ def test_client_that_vanishes_leaves_a_record(node: VirtualNode) -> None:
     assert told(node) == [f"default FLUSHALL {'OK' if node.leading else 'UNKNOWN'}"]
 
 
+def test_command_that_commits_after_its_client_has_left_a_reelected_leader_is_recorded_as_done(
+    cluster: Cluster,
+) -> None:
+    node = cluster.nodes["node1"]
+    cluster.isolate("node1")
+    client = node.client().send("INCR n")
+    cluster.advance(3_000)
+    cluster.heal()
+    cluster.advance(1_000)
+    assert client.take() == [1]  # node1 has forwarded this write as a former leader
+    cluster.elect("node1")
+    cluster.advance(500)
+
+    cluster.isolate("node1")
+    client.send("FLUSHALL")
+    cluster.settle()
+    client.vanish()
+    cluster.heal()
+    cluster.advance(500)
+    assert told(node) == ["default FLUSHALL OK"]
+
+
 def test_flood_neither_fills_the_disk_nor_displaces_commands(tmp_path: Path) -> None:
     file = AuditFile(str(tmp_path / "audit.log"), 40_000)
     file.write({"command": "FLUSHALL"})
