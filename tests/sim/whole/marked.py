@@ -77,17 +77,22 @@ class MarkedRequests:
         cluster.world.after(STALL_MS, lambda: computer.resume() if computer.life == life else None)
         return True
 
-    def drain(self, members: Set[str], storm_ms: float) -> None:
+    def drain(self, members: Set[str]) -> None:
         """Let the failover timeout pass for requests at nodes that were removed, and can reach no leader.
 
-        The timeout begins anew when such a node hears of a leader, which may be only after the storm.
+        The timeout of a request in a pipeline begins when the node has answered the request in front of it.
+        So time passes for as long as each timeout brings a reply.
         """
         world = self.cluster.world
         for request in self._requests.values():
             node = request.node
-            if not request.is_over and node is not None and node.process and node.name not in members:
-                timeout_ms = node.process.settings.server.failover_timeout_ms / node.rate
-                world.run_until(max(world.now, storm_ms + timeout_ms + 1000))
+            if node is None or node.process is None or node.name in members:
+                continue
+            timeout_ms = node.process.settings.server.failover_timeout_ms / node.rate
+            answered = -1
+            while not request.is_over and len(request.replies) > answered:
+                answered = len(request.replies)
+                world.run_until(world.now + timeout_ms + 1000)
 
     def check(self, values_of: Callable[[bytes], list[bytes]]) -> None:
         """Judge all requests, given a function that returns the final contents of a list in database 0."""
