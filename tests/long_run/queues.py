@@ -32,6 +32,8 @@ NEAR_JOBS: Final = 2 * BATCH
 """Most jobs between the newest finished job and a job in a worker's hand. A batch arrives in any order."""
 REPEAT_WITHIN_S: Final = 1_200.0
 """Seconds in which a job that an error has hit runs again. RQ looks for such jobs every ten minutes."""
+VISIBILITY_TIMEOUT_S: Final = 3_600.0
+"""Celery's `visibility_timeout` in docs/guides/celery.md."""
 KEPT_JOBS: Final = 100
 """Completed jobs that BullMQ keeps when it removes the others."""
 
@@ -46,6 +48,8 @@ class QueueLibrary(NamedTuple):
     """Whether the job of a worker that exits after BUSY may return only after minutes, on Redis as well."""
     repeats_after: tuple[str, ...] = ()
     """Words in the errors of an outage after which the library runs the job in hand again, by design."""
+    reserves_s: float = 0.0
+    """Seconds for which a job stays reserved if its acknowledgement gets BUSY. The job then runs again."""
     keeps_completed: bool = False
     is_slow: bool = False
     """Whether the workers may need more than the run for a backlog, because a job takes many round trips."""
@@ -64,7 +68,7 @@ LIBRARIES: Final = (
     QueueLibrary("RQ", "rq_jobs.py", workers=8, in_hand=1, drops_jobs=True, is_slow=True, subscribes=True),
     QueueLibrary(
         "Celery", "celery_jobs.py", workers=4, in_hand=2, repeats_after=LOST_SUBSCRIPTION, drops_jobs=True,
-        is_slow=True, subscribes=True,
+        reserves_s=VISIBILITY_TIMEOUT_S, is_slow=True, subscribes=True,
     ),
     QueueLibrary("the stream", "stream_jobs.py", workers=1, in_hand=100),
 )  # fmt: skip
@@ -142,7 +146,11 @@ class JobLedger:
             if is_busy and library.drops_jobs:
                 # A loss shows only when the backlog is closed, so that is when this excuse expires.
                 self._excuses += [Excuse(LOST, jobs, math.inf)] * library.in_hand
-            if is_busy or any(words in text for words in library.repeats_after):
+            if is_busy and library.reserves_s:
+                # Celery puts the job at the head of the queue, so a backlog does not delay it.
+                expires_at = self._clock() + library.reserves_s + REPEAT_WITHIN_S
+                self._excuses += [Excuse(REPEATED, jobs, expires_at)] * library.in_hand
+            elif is_busy or any(words in text for words in library.repeats_after):
                 # RQ puts the job at the end of the queue, so the time counts from the end of a backlog.
                 has_backlog = len(self.waiting) > NEAR_JOBS
                 expires_at = math.inf if has_backlog else self._clock() + REPEAT_WITHIN_S
@@ -157,7 +165,7 @@ class JobLedger:
             self.waiting.clear()
             latest = self._clock() + REPEAT_WITHIN_S
             self._excuses = [
-                each._replace(expires_at=min(each.expires_at, latest))
+                each._replace(expires_at=latest) if math.isinf(each.expires_at) else each
                 for each in self._excuses
                 if each.fate != LOST
             ]

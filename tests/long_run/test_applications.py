@@ -15,7 +15,15 @@ from ironkv.system import clock
 from tests.long_run.applications import DriftingCache, Sessions
 from tests.long_run.clients import InDoubt
 from tests.long_run.clocks import STEP_S, Clocks
-from tests.long_run.queues import LIBRARIES, LOST_AFTER_S, REPEAT_WITHIN_S, JobLedger, JobQueue
+from tests.long_run.queues import (
+    LIBRARIES,
+    LOST_AFTER_S,
+    LOST_SUBSCRIPTION,
+    REPEAT_WITHIN_S,
+    VISIBILITY_TIMEOUT_S,
+    JobLedger,
+    JobQueue,
+)
 from tests.long_run.recording import Recorder
 from tests.sim.checks import Violation
 
@@ -137,6 +145,25 @@ def test_a_job_may_run_again_behind_a_backlog_but_not_long_after_it(recorder: Re
     now += REPEAT_WITHIN_S
     ledger.note_done(second)
     assert recorder.violations == 1
+
+
+@pytest.mark.parametrize(("error", "violations"), [(BUSY, 0), (LOST_SUBSCRIPTION[0], 1)])
+def test_only_busy_lets_celery_repeat_a_job_after_its_visibility_timeout(
+    recorder: Recorder, error: str, violations: int
+) -> None:
+    now = 0.0
+    ledger = JobLedger(CELERY, recorder, clock=lambda: now)
+    with ledger.submitting(2) as (first, second):
+        ledger.note_done(first)
+        ledger.note_done(second)
+    ledger.note_error_of_worker(error)
+    ledger.close_backlog()
+    now += VISIBILITY_TIMEOUT_S
+    ledger.note_done(first)
+    assert recorder.violations == violations
+    now += REPEAT_WITHIN_S
+    ledger.note_done(second)
+    assert recorder.violations == violations + 1
 
 
 @pytest.mark.parametrize("has_met_long_script", [False, True])
