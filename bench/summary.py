@@ -273,7 +273,7 @@ def _with_rows(readme: str, report: Report) -> str:
     if report.headline:
         machine = report.machine
         readme = re.sub(
-            r"(?<=shared )\d+ cores of .*(?=\. )", f"{machine.cores} cores of {machine.cpu}", readme
+            r"(?<=shared )\d+ cores of .*?(?=\. )", f"{machine.cores} cores of {machine.cpu}", readme
         )
     return readme
 

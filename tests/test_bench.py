@@ -118,7 +118,8 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     report.write_json(tmp_path / "bench.json")
     pages = [(tmp_path / name).read_text() for name in summary.PAGES]
     assert "| SET, 50 clients | 900 to 1,200 requests/s | 5,000 requests/s |" in pages[0]
-    assert "shared 2 cores of a processor. " in pages[0]
+    _, _, after_machine = (ROOT / summary.README).read_text().partition(" clients shared ")[2].partition(". ")
+    assert f"shared 2 cores of a processor. {after_machine}" in pages[0]
     assert "costs the leader 8 times as much" in pages[1]
     assert "The leader used 55 % of a core, and all four processes together 125 %" in pages[0]
     _, _, costs_in_readme = pages[0].partition("\n## What it costs\n")
