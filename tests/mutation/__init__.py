@@ -1,6 +1,6 @@
 """Mutation tests: known bugs are planted one by one in a copy of the tree, and a test suite must fail.
 
-    plants     the bugs: the source lines, their replacement, and the suites that should fail
+    plant      what a bug consists of, and the search for the files `plants*.py`, which lie beside the tests
     __main__   copies the tree, plants the bugs, runs the suites, and reports
 
 A bug whose source text is not found exactly once is stale. This is an error: update the bug.

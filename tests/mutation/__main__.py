@@ -19,9 +19,8 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import NamedTuple
 
-from tests.mutation.plants import CORE, PLANTS, SHARDS, STORIES, WHOLE, Plant
+from tests.mutation.plant import CORE, ROOT, SHARDS, STORIES, WHOLE, Plant, all_plants
 
-ROOT = Path(__file__).resolve().parents[2]
 COPIED = ("ironkv", "tests", "bench", "pyproject.toml", "config", "docs", "tools")
 MEMORY = 4 << 30
 """Maximum bytes of data of a suite, because a bug may make it grow.
@@ -203,7 +202,7 @@ def main() -> int:
     asked = parser.parse_args()
     if asked.jobs < 1:
         parser.error("--jobs must be at least 1")
-    chosen = [plant for plant in PLANTS[asked.first - 1 :] if asked.only in plant.name]
+    chosen = [plant for plant in all_plants()[asked.first - 1 :] if asked.only in plant.name]
     if asked.list:
         for number, plant in enumerate(chosen, 1):
             planted(plant)

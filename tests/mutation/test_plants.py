@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import pytest
 
-from tests.mutation.__main__ import ROOT, planted
-from tests.mutation.plants import PLANTS, Plant
+from tests.mutation.__main__ import planted
+from tests.mutation.plant import ROOT, Plant, all_plants
 
 pytestmark = pytest.mark.lint
 
 
-@pytest.mark.parametrize("plant", PLANTS, ids=lambda plant: plant.name)
+@pytest.mark.parametrize("plant", all_plants(), ids=lambda plant: plant.name)
 def test_every_bug_can_be_planted(plant: Plant) -> None:
     text = planted(plant)[plant.file]
     compile(text, plant.file, "exec")

@@ -1,0 +1,111 @@
+"""Planted bugs that the tests of this folder must catch (`tools/mutate`)."""
+
+from tests.mutation.plant import Plant
+
+PLANTS = (
+    Plant(
+        "undo: keys that only the mistake has made are not deleted",
+        "cli/offline/undo.py",
+        ".look_at(key) is None",
+        ".look_at(key) is False",
+        ("tests/cli/test_undo.py",),
+    ),
+    Plant(
+        "undo: a write that has failed in the cluster is repeated",
+        "cli/offline/undo.py",
+        "            check_failed(write)\n            return\n",
+        "            check_failed(write)\n",
+        ("tests/cli/test_undo.py",),
+    ),
+    Plant(
+        "--at shows a later state for a time before the log",
+        "cli/offline/data_source.py",
+        "return index if written_ms <= time_ms else -1",
+        "return index",
+        ("tests/cli/test_key_history.py",),
+    ),
+    Plant(
+        "undo: a pop takes a rescued element instead of the one that its client has received",
+        "cli/offline/undo.py",
+        "self.repeats[number] = repeat",
+        "pass",
+        ("tests/cli/test_undo_choices.py",),
+    ),
+    Plant(
+        "undo: a consumer group never gets the rescued entries",
+        "state/commands/exact_forms.py",
+        "if skipped not in group.pending:",
+        "if False:",
+        ("tests/cli/test_undo_choices.py",),
+    ),
+    Plant(
+        "undo: a rescued rate limiter loses its TTL",
+        "cli/offline/undo.py",
+        "self.deadlines[number, key] = deadline_ms",
+        "pass",
+        ("tests/cli/test_undo_choices.py",),
+    ),
+    Plant(
+        "undo: a rescued key is overwritten without a word",
+        "cli/offline/undo_report.py",
+        "growth < self._growth_in_cluster",
+        "False",
+        ("tests/cli/test_undo.py",),
+    ),
+    Plant(
+        "a backup trusts a node that claims to lead",
+        "modules/archive/cli/backup.py",
+        "if only_leaders and not backup_file.is_current(client):",
+        "if False:",
+        ("tests/cli/test_backup.py",),
+    ),
+    Plant(
+        "a new snapshot replaces the old one without being decoded",
+        "cli/offline/create.py",
+        "snapshots.verify_decoded(newest)",
+        "snapshots.verify(newest)",
+        ("tests/cli/test_compact.py",),
+    ),
+    Plant(
+        "the dump of one key applies a write without the other keys that it reads",
+        "cli/offline/one_key.py",
+        "if {*keys} == {key} and",
+        "if",
+        ("tests/cli/test_one_key.py",),
+    ),
+    Plant(
+        "compaction drops the backlog of an archive",
+        "cli/offline/compact.py",
+        "if not needed or not",
+        "if True or not",
+        ("tests/cli/test_compact.py",),
+    ),
+    Plant(
+        "a receipt keeps the reply of a skipped script",
+        "state/machine/receipts.py",
+        "form if is_in_front or form == SKIPPED_REPLY else None",
+        "form",
+        ("tests/cli/test_skip.py",),
+    ),
+    Plant(
+        "salvage: an older image takes the place of a damaged one",
+        "storage/snapshots/salvage.py",
+        "if _belongs(each, manifest))",
+        "if found[each] and _belongs(each, manifest))",
+        ("tests/cli/test_salvage.py",),
+    ),
+    Plant(
+        "salvage: the image before a lost page passes for the newest of its group",
+        "storage/snapshots/salvage.py",
+        "if before < (group, manifest.index) < after:",
+        "if before[0] < group < after[0]:",
+        ("tests/cli/test_salvage.py",),
+    ),
+    Plant(
+        "salvage: a large value is loaded without some of its pieces",
+        "storage/snapshots/salvage.py",
+        "loader.skip_gap()",
+        "pass",
+        ("tests/cli/test_salvage.py",),
+    ),
+)

@@ -1,0 +1,156 @@
+"""Planted bugs that the tests of this folder must catch (`tools/mutate`)."""
+
+from tests.mutation.plant import WHOLE, Plant
+
+RETRY_LIMIT = ("tests/features/forwarding/test_retry_limit.py", "tests/proxy/test_retry_limit.py")
+GROUPED = ("tests/features/forwarding/test_grouped_transactions.py", WHOLE)
+
+PLANTS = (
+    Plant(
+        "a forwarded write is sent again though it may have happened",
+        "features/forwarding/forwarder.py",
+        "return request_group.recorded > 0 or runs_lua",
+        "return runs_lua",
+        ("tests/features/forwarding/test_forwarding.py", WHOLE),
+    ),
+    Plant(
+        "the reply to a forwarded write comes before this node has applied the write",
+        "features/forwarding/forwarder.py",
+        "if not deferred_replies and not request_group.recorded:",
+        "if not deferred_replies:",
+        ("tests/features/forwarding/test_forwarding.py",),
+    ),
+    Plant(
+        "the leader does not check the permissions of forwarded requests",
+        "features/forwarding/leader.py",
+        "        self._authorizer.refresh_guard(remote)\n",
+        "",
+        ("tests/features/forwarding/test_forwarding.py",),
+    ),
+    Plant(
+        "grouped transactions: one with a watch shares its group",
+        "features/forwarding/grouping.py",
+        "(forwarded.watching or forwarded.watch_lost)",
+        "False",
+        GROUPED,
+    ),
+    Plant(
+        "grouped transactions: one joins behind a change of its user",
+        "features/forwarding/grouping.py",
+        " and not _changes_users(last)",
+        "",
+        GROUPED,
+    ),
+    Plant(
+        "grouped transactions: requests follow one with SELECT",
+        "features/forwarding/grouping.py",
+        " or first.queue.has_local",
+        "",
+        GROUPED,
+    ),
+    Plant(
+        "a forwarded PUBLISH overtakes the direct message of its client",
+        "features/pubsub/pubsub.py",
+        "client.enter(DirectMessage())",
+        "pass",
+        GROUPED[:1],
+    ),
+    Plant(
+        "a PUBLISH overtakes the logged message of its client",
+        "features/pubsub/pubsub.py",
+        "self.server.barriers.at_peers(client.resume)",
+        "client.resume()",
+        GROUPED[:1],
+    ),
+    Plant(
+        "grouped transactions: a gate that remembers does not see their commands",
+        "features/forwarding/grouping.py",
+        "if any(gate.remembers for gate in client.gates):",
+        "if False:",
+        GROUPED,
+    ),
+    Plant(
+        "grouped transactions: kept replies lack those to MULTI",
+        "features/forwarding/forwarder.py",
+        "_pass_on(client, request_group, wire[request_group.passed_bytes :])",
+        "client.answer_encoded(wire[request_group.passed_bytes :])",
+        GROUPED,
+    ),
+    Plant(
+        "grouped transactions: only the replies up to the first write are kept",
+        "features/forwarding/forwarded_client.py",
+        "in reversed(range(len(self.requests))):",
+        "in range(len(self.requests)):",
+        GROUPED,
+    ),
+    Plant(
+        "grouped transactions: they run past back-pressure",
+        "features/forwarding/leader.py",
+        "not (self.is_paused or self.is_running)",
+        "not self.is_running",
+        GROUPED,
+    ),
+    Plant(
+        "grouped transactions: one is loaded while an earlier request waits",
+        "features/forwarding/leader.py",
+        "bool(self._chunks) and self.is_idle and",
+        "bool(self._chunks) and",
+        GROUPED,
+    ),
+    Plant(
+        "U2: a request is sent to one leader after the other",
+        "request_rules/retry_limit.py",
+        "return len(lost) >= LOST_LEADERS_MAX",
+        "return False",
+        (*RETRY_LIMIT, WHOLE),
+    ),
+    Plant(
+        "U2: a follower repeats the read of a client that may have left",
+        "features/forwarding/forwarder.py",
+        "elif client.ending:",
+        "elif False:",
+        RETRY_LIMIT,
+    ),
+    Plant(
+        "U2: a deposed leader does not count itself",
+        "features/forwarding/former_leader.py",
+        "request_group.tried_in = frozenset([taken.term])",
+        "pass",
+        RETRY_LIMIT,
+    ),
+    Plant(
+        "U2: a deposed leader forwards what the proxy or a follower repeats, too",
+        "server/client.py",
+        "return bool(self.origin_node) or any(state.is_proxy for state in self._states.values())",
+        "return False",
+        RETRY_LIMIT,
+    ),
+    Plant(
+        "a leader that has handed over counts as lost",
+        "request_rules/retry_limit.py",
+        "difference(transferred, [term])",
+        "difference([term])",
+        RETRY_LIMIT,
+    ),
+    Plant(
+        "a blocked client is refused after two changes of leader",
+        "features/blocking/blocking.py",
+        "self.server.clients.blocked(waiter.client)",
+        "pass",
+        RETRY_LIMIT,
+    ),
+    Plant(
+        "V3: a change of users that was handed over stays in flight",
+        "features/forwarding/former_leader.py",
+        "owner.release()",
+        "pass",
+        ("tests/features/forwarding/test_failover.py",),
+    ),
+    Plant(
+        "a client that leaves a former leader keeps the observers of its forwarded write",
+        "features/forwarding/former_leader.py",
+        "client.end_observing()",
+        "pass",
+        ("tests/features/forwarding/test_failover.py",),
+    ),
+)

@@ -1,0 +1,163 @@
+"""Planted bugs that the tests of this folder must catch (`tools/mutate`)."""
+
+from tests.mutation.plant import Plant
+
+RELAY = ("tests/modules/migration/proxy/test_relay.py",)
+RELAYED_CLIENTS = ("tests/modules/migration/proxy/test_moves.py",)
+
+PLANTS = (
+    Plant(
+        "relay: the switch does not outwait the leases",
+        "modules/migration/node/relay_leases.py",
+        "        self._expired_at = now + LEASE_S\n",
+        "",
+        RELAY,
+    ),
+    Plant(
+        "relay: a new leader forgets the leases of its predecessor",
+        "modules/migration/node/relay_leases.py",
+        "            self._expired_at = clock.boot_s() + LEASE_S\n",
+        "",
+        RELAY,
+    ),
+    Plant(
+        "relay: a lease is granted while the switch is in flight",
+        "modules/migration/node/relay_leases.py",
+        "if self._switching or ",
+        "if ",
+        RELAY,
+    ),
+    Plant(
+        "relay: leases starve the switch",
+        "modules/migration/node/relay_leases.py",
+        " or now < self._withheld_until:",
+        ":",
+        RELAY,
+    ),
+    Plant(
+        "relay: a deposed leader grants leases",
+        "modules/migration/node/relay_leases.py",
+        "reads.is_exact_for(client)",
+        "reads.is_current_for(client)",
+        RELAY,
+    ),
+    Plant(
+        "relay: the switch of another source counts",
+        "modules/migration/node/relay_leases.py",
+        "if set(SWITCH.of(keyspace).names).isdisjoint(names):",
+        "if False:",
+        RELAY,
+    ),
+    Plant(
+        "relay: an abort is recorded as a switch",
+        "modules/migration/commands/follow.py",
+        "    else:\n        _record_switch(keyspace, names_of(current))",
+        "    _record_switch(keyspace, names_of(current))",
+        RELAY,
+    ),
+    Plant(
+        "relay: a cancelled switch commits",
+        "modules/migration/commands/follow.py",
+        "if wanted.attempt != switch.attempt:",
+        "if False:",
+        RELAY,
+    ),
+    Plant(
+        "relay: the record outlasts a release of the source",
+        "modules/migration/commands/follow.py",
+        "SwitchStep.RELEASE:\n        _record_switch(keyspace, ())",
+        "SwitchStep.RELEASE:\n        pass",
+        RELAY,
+    ),
+    Plant(
+        "relay: a switch without a record sends the clients back",
+        "modules/migration/proxy/route.py",
+        "state is RelayState.IN_USE and",
+        "False and",
+        RELAY,
+    ),
+    Plant(
+        "relay: waiting requests run on a leader that has not shown the record",
+        "proxy/client/backend.py",
+        " or not self._proxy.accepts_leader(leader):",
+        ":",
+        RELAY,
+    ),
+    Plant(
+        "relay: a lease does not expire",
+        "modules/migration/proxy/route.py",
+        "self._asked_at + lease_s",
+        "inf",
+        RELAY,
+    ),
+    Plant(
+        "relay: a late lease covers later requests",
+        "modules/migration/proxy/route.py",
+        "questions < self._granted",
+        "questions <= self._granted",
+        RELAY,
+    ),
+    Plant(
+        "relay: a clock that can stop is trusted",
+        "modules/migration/proxy/route.py",
+        "self._trusts_clock and now",
+        "now",
+        RELAY,
+    ),
+    Plant(
+        "relay: a wiped cluster sends the clients back",
+        "modules/migration/proxy/route.py",
+        " or self._has_switched:",
+        ":",
+        RELAY,
+    ),
+    Plant(
+        "relay: a connection moves while the source owes a reply",
+        "modules/migration/proxy/relayed_client.py",
+        "if not link.is_settled:",
+        "if False:",
+        RELAY,
+    ),
+    Plant(
+        "relay: a blocked command moves without the source's confirmation",
+        "modules/migration/proxy/relay_link.py",
+        "return not self.owed or (",
+        "return not self.owed or self.wait is not None or (",
+        RELAYED_CLIENTS,
+    ),
+    Plant(
+        "relay: the end of a slice reaches the client",
+        "modules/migration/proxy/sliced_wait.py",
+        "return wire in _NULLS and now >= self._repeats_from",
+        "return False",
+        RELAYED_CLIENTS,
+    ),
+    Plant(
+        "relay: a transaction moves without its MULTI",
+        "proxy/client/client.py",
+        "        client._backends.note_transaction(socket.proxy.shards.first)\n",
+        "",
+        RELAYED_CLIENTS,
+    ),
+    Plant(
+        "relay: a tracking client keeps its cache",
+        "modules/migration/proxy/relayed_client.py",
+        "elif link.channels or state.tracking is not None:",
+        "elif link.channels:",
+        RELAYED_CLIENTS,
+    ),
+    Plant(
+        "relay: a proxy that stops cuts a pipeline",
+        "modules/migration/proxy/relayed_client.py",
+        "self.socket.wind_down()",
+        "self.socket.finish()",
+        RELAYED_CLIENTS,
+    ),
+    Plant(
+        "relay: protected mode is ignored",
+        "modules/migration/proxy/relay_link.py",
+        "elif is_open and self._proxy",
+        "elif False and self._proxy",
+        RELAY,
+    ),
+)
