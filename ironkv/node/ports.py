@@ -90,7 +90,7 @@ class NodePorts:
         self._links = links
         accepting, links.dialling_tls = self._of_nodes(settings.tls.files)
         await self._open("cluster.port", links.listen, accepting)
-        if links.allow_insecure and accepting is None:
+        if links.identity.allow_insecure and accepting is None:
             log.warning(
                 "cluster.allow_insecure is set: any host that reaches %s:%d can act as a node",
                 settings.server.bind,

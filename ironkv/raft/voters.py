@@ -64,7 +64,7 @@ End of recovery
     recovering. It may have voted in the current term before it lost its disk, so it records a vote for the
     leader, and votes for nobody else in that term. The leader forgets what X acknowledged before it lost its
     disk (`Progress.reset`). No message from or for the old incarnation of X may be delivered later
-    (`replication.peers.links`).
+    (`replication.peers.identity`).
 
 Learners
     Rule: a recovering learner need not wait until every voter has answered. It is enough that a majority has

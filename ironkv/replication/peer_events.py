@@ -62,7 +62,7 @@ class PeerEvents(LinkEvents):
         core = group.driver.core
         if content.cluster_id not in (0, group.links.cluster_id):
             if group.links.cluster_id:
-                group.links.refuse(peer, OTHER_CLUSTER)
+                group.links.identity.refuse(peer, OTHER_CLUSTER)
                 return
             core.cluster_exists()
         skips = group.skips

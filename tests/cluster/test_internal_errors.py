@@ -99,7 +99,7 @@ def first_error(node: Node) -> str:
     [
         ("ironkv.features.memory.eviction.Eviction.check", "Eviction.check"),
         ("ironkv.server.loop.RequestLoop.receive", "Connection.data_received"),
-        ("ironkv.replication.peers.links.Links._check_links", "Links._keep_checking"),
+        ("ironkv.replication.peers.connections.Connections._check_links", "Connections._keep_checking"),
     ],
     ids=["periodic job", "callback of a socket", "task"],
 )

@@ -30,7 +30,7 @@ def test_passwords_in_the_settings_are_compared(
     cluster = make_cluster(3).boot()
     client = cluster.elect("node1").client()
     for node, given in zip(cluster.nodes.values(), passwords, strict=True):
-        node.group.links.secret = b"the secret of the cluster"
+        node.group.links.identity.secret = b"the secret of the cluster"
         section = node.server.settings.server
         section.requirepass, _, section.previous_requirepass = given.partition(" ")
     assert bool(_problems(cluster)) == differ

@@ -407,7 +407,7 @@ class Cluster:
 
     @staticmethod
     def _introduce(node: VirtualNode, peer: VirtualNode) -> None:
-        node.links.feature_levels[peer.id] = peer.level
+        node.links.identity.feature_levels[peer.id] = peer.level
         node.do(lambda: node.peer_events.on_incarnation(peer.id, peer.persistence.directory.incarnation))
         node.do(lambda: node.group.skips.tell(peer.id))
         node.do(lambda: node.group.events.peer_connected(peer.id))

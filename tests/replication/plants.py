@@ -349,7 +349,7 @@ PLANTS = (
     Plant(
         "lone founder: a leader without the secret stops it",
         "replication/divergence/lone_founder.py",
-        "not group.links.secret or peer in group.links.proved",
+        "not group.links.identity.secret or peer in group.links.identity.proved",
         "True",
         LONE_FOUNDER,
     ),
@@ -384,7 +384,7 @@ PLANTS = (
     Plant(
         "two clusters of one name are merged",
         "replication/peer_events.py",
-        "                group.links.refuse(peer, OTHER_CLUSTER)\n                return\n",
+        "                group.links.identity.refuse(peer, OTHER_CLUSTER)\n                return\n",
         "                pass\n",
         ("tests/replication/test_lost_disks.py",),
     ),

@@ -67,7 +67,7 @@ PLANTS = (
     ),
     Plant(
         "a busy heartbeat is written to a TLS session that the signal has interrupted",
-        "replication/peers/links.py",
+        "replication/peers/connections.py",
         "interrupted = interrupted_sessions()",
         "interrupted = []",
         ("tests/server/test_tls.py",),

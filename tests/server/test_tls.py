@@ -25,7 +25,7 @@ import uvloop
 
 from ironkv.admin.client.connection import encode
 from ironkv.admin.local.processes import Process
-from ironkv.replication.peers import links
+from ironkv.replication.peers import connections
 from ironkv.system import log_format, tls
 from ironkv.system.failures import HANDSHAKES
 from ironkv.testing import Server, free_ports
@@ -414,7 +414,7 @@ def test_a_busy_heartbeat_amid_the_answer_to_a_probe_keeps_the_link(
     authority: Authority, caplog: pytest.LogCaptureFixture, moment: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The signal handler may run within the `ssl` module, while uvloop is writing to the same connection."""
-    monkeypatch.setattr("ironkv.replication.peers.links.CHECK_S", 3_600)
+    monkeypatch.setattr("ironkv.replication.peers.connections.CHECK_S", 3_600)
 
     async def test() -> None:
         a, b = two()
@@ -478,7 +478,7 @@ def test_an_unknown_node_may_have_the_wildcard_of_the_known_ones(
     async def test() -> None:
         a, b = two()
         a = End("a", {"a": a.port})
-        a.links.hosts["a"] = "a.kv.example"
+        a.links.identity.hosts["a"] = "a.kv.example"
         await meet(a, b, authority.files("a"), authority.files(name))
         await until(lambda: b.ups or "its certificate is for" in caplog.text, "it is accepted or told")
         assert bool(b.ups) == is_accepted
@@ -551,7 +551,7 @@ def test_nodes_reject_certificates_of_another_authority(
 def test_silent_connections_to_a_node_are_limited(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(links, "UNIDENTIFIED_MAX", 5)
+    monkeypatch.setattr(connections, "UNIDENTIFIED_MAX", 5)
 
     async def test() -> None:
         a, b = two()

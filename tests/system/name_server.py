@@ -21,7 +21,7 @@ class NameServer:
         monkeypatch.setattr(socket, "getaddrinfo", self._look_up)
         monkeypatch.setattr("ironkv.system.resolver.REFRESH_S", 0.05)
         monkeypatch.setattr("ironkv.system.resolver.FRESH_S", 0.2)
-        monkeypatch.setattr("ironkv.replication.peers.links.RETRY_MAX_S", 0.05)
+        monkeypatch.setattr("ironkv.replication.peers.connections.RETRY_MAX_S", 0.05)
 
     def _look_up(self, host: str, port: int | None, *args: Any, **options: Any) -> list[Any]:
         if not host.endswith(".test"):

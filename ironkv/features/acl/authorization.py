@@ -178,7 +178,7 @@ class Authorizer(Feature, Observer):
         """
         if self.group.loading or self.accounts.is_setting_overridden:
             return
-        secret = self.group.links.secret
+        secret = self.group.links.identity.secret
         section = self.settings.server
         for name, text in (
             ("password", section.requirepass),

@@ -210,9 +210,9 @@ class Info(Feature):
             "data_in_place": int(is_in_place),
             "stalled_percent": round(100 * group.stall_meter.share) if group.stall_meter.is_stalled else 0,
             "disk_reserve": persistence.disk.space.reserve,
-            "cluster_secret": fingerprint(group.links.secret),
+            "cluster_secret": fingerprint(group.links.identity.secret),
             "http_token": fingerprint(settings.http.token.encode("utf-8", "surrogateescape")),
-            "previous_cluster_secret": fingerprint(group.links.previous_secret),
+            "previous_cluster_secret": fingerprint(group.links.identity.previous_secret),
             "previous_http_token": fingerprint(
                 settings.http.previous_token.encode("utf-8", "surrogateescape")
             ),

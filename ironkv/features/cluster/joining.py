@@ -69,7 +69,7 @@ class Joining(Feature):
     @serves("RAFT|CHALLENGE")
     def challenge(self, client: Client, args: Args) -> Reply:
         """Reply with a random number for the proof in this connection's next RAFT JOIN."""
-        secret = self.group.links.secret
+        secret = self.group.links.identity.secret
         if not secret:
             raise CommandError(NO_SECRET)
         expires_ms = self.group.scheduler.monotonic_ms() + CHALLENGE_MS
@@ -109,7 +109,7 @@ class Joining(Feature):
         challenge = client.leave(_Challenge)
         if challenge is None or self.group.scheduler.monotonic_ms() > challenge.expires_ms:
             raise CommandError(NO_CHALLENGE)
-        if not is_join_proof(self.group.links.secrets, proof, challenge.number, request):
+        if not is_join_proof(self.group.links.identity.secrets, proof, challenge.number, request):
             raise CommandError(WRONG_PROOF)
 
     def _on_result(self, client: Client, result: Reply) -> Reply:

@@ -211,7 +211,7 @@ class ReplicaComparison(ReplyReceiver):
         members = group.driver.core.configuration.everybody
         peers = sorted(members - {self._me})
         for peer in peers:
-            if group.links.feature_levels.get(peer, feature_level.LEVEL) != feature_level.LEVEL:
+            if group.links.identity.feature_levels.get(peer, feature_level.LEVEL) != feature_level.LEVEL:
                 self._stop_if_suspect(peer)
         if not self._has_other_voters():
             self._trust("this node is the only voter")

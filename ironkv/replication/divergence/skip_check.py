@@ -75,7 +75,7 @@ class SkipCheck:
                     "it gets no vote, because `ironkv skip` has left it with a different version of entry "
                     f"{disputed}"
                 )
-                self._links.refuse(peer, why)
+                self._links.identity.refuse(peer, why)
                 return False
             if isinstance(message, Append) and message.term >= core.term:
                 if disputed:
@@ -95,7 +95,7 @@ class SkipCheck:
         try:
             write_skips(self._directory, theirs)
         except OSError as error:
-            self._links.refuse(
+            self._links.identity.refuse(
                 leader,
                 f"its list of the entries that `ironkv skip` has skipped cannot be stored: {error.strerror}",
             )

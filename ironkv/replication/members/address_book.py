@@ -69,7 +69,7 @@ class AddressBook:
         self.peers: dict[str, tuple[str, int]] = {}
         """Address of each other node for this node."""
         self.founders: dict[str, tuple[str, int]] = {}
-        """Addresses of founders that were removed. Members still dial them (`replication.peers.links`)."""
+        """Addresses of founders that were removed. Members still dial them (`peers.connections`)."""
         self.rules = self.applied = Configuration(frozenset(self._given))
         self.set_members(self.rules, self.applied)
 

@@ -20,7 +20,7 @@ PLANTS = (
     Plant(
         "join: the proof is not checked",
         "features/cluster/joining.py",
-        "if not is_join_proof(self.group.links.secrets, proof, challenge.number, request):",
+        "if not is_join_proof(self.group.links.identity.secrets, proof, challenge.number, request):",
         "if False:",
         ("tests/features/cluster/test_joining.py",),
     ),

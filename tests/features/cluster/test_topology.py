@@ -8,7 +8,7 @@ from ironkv.config.settings import Settings
 from ironkv.config.sources import load
 from ironkv.replication.leadership.redirects import Redirects
 from ironkv.replication.members.address_book import AddressBook
-from ironkv.replication.peers.links import LinkView
+from ironkv.replication.peers.connections import LinkView
 from ironkv.state.commands.table import find
 from tests.features.session import Session
 from tests.node.virtual import Cluster, Maker, VirtualNode

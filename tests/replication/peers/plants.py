@@ -8,14 +8,14 @@ STRANGERS = ("tests/replication/peers/test_strangers.py",)
 PLANTS = (
     Plant(
         "a dead link is forgotten without a large probe",
-        "replication/peers/links.py",
+        "replication/peers/connections.py",
         "self.suspects.add(peer)",
         "pass",
         ("tests/replication/peers/test_dead_links.py",),
     ),
     Plant(
         "the kernel keeps sending the data of a link that was reset",
-        "replication/peers/links.py",
+        "replication/peers/peer_link.py",
         "reset_on_close(self.transport)",
         "pass",
         ("tests/replication/peers/test_links.py",),
@@ -43,14 +43,14 @@ PLANTS = (
     ),
     Plant(
         "V5: a node that dials another shard checks no name in the certificate",
-        "replication/peers/links.py",
+        "replication/peers/peer_link.py",
         "        if shards is not None and not self.dialled and proves_secret:\n",
         "        if shards is not None:\n",
         STRANGERS,
     ),
     Plant(
         "V5: a message of a shard may name any host",
-        "replication/peers/links.py",
+        "replication/peers/peer_link.py",
         "        if host != self._checked_host and self.transport",
         "        if False and self.transport",
         STRANGERS,
@@ -134,7 +134,7 @@ PLANTS = (
     ),
     Plant(
         "first message: publishers wait for a silent peer without a deadline",
-        "replication/peers/links.py",
+        "replication/peers/connections.py",
         "if clock.boot_s() >= self._first_connect_until:",
         "if False:",
         ("tests/replication/peers/test_links.py",),

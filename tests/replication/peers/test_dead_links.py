@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from ironkv.raft.messages import Append, Entry, EntryKind
-from ironkv.replication.peers import links
+from ironkv.replication.peers import connections, peer_link
 from ironkv.system import failures
 from ironkv.testing import free_ports
 from tests.replication.peers.test_links import End, ends, run, until
@@ -21,7 +21,7 @@ CHECK_S = 0.1
 
 @pytest.fixture(autouse=True)
 def _quick_checks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(links, "CHECK_S", CHECK_S)
+    monkeypatch.setattr(connections, "CHECK_S", CHECK_S)
 
 
 class Relay:
@@ -49,7 +49,7 @@ class Relay:
         far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._port)
         await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer))
 
-    def forget(self, link: links.PeerLink) -> None:
+    def forget(self, link: peer_link.PeerLink) -> None:
         self.forgotten.add(link.transport.get_extra_info("sockname")[1])
 
 

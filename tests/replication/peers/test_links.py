@@ -15,8 +15,7 @@ from unittest import mock
 import pytest
 
 from ironkv.raft.messages import Append, Entry, EntryKind, Message, Vote
-from ironkv.replication.peers import links as module
-from ironkv.replication.peers import wire
+from ironkv.replication.peers import connections, identity, peer_link, wire
 from ironkv.replication.peers.events import LinkEvents
 from ironkv.replication.peers.links import Links
 from ironkv.testing import free_ports
@@ -38,12 +37,10 @@ class End(LinkEvents):
         self.incarnations: dict[str, int] = {}
         self.reset: list[str] = []
         self.links = Links(
-            cluster,
-            name,
+            identity.Identity(cluster, name, incarnation=incarnation),
             {peer: ("127.0.0.1", port) for peer, port in ports.items() if peer != name},
             FRAME_MAX,
             self,
-            incarnation=incarnation,
         )
 
     def on_raft_messages(self, peer: str, frame: wire.RaftMessages) -> None:
@@ -146,9 +143,9 @@ def test_undelivered_data_is_discarded_only_if_it_is_stuck(is_stuck: bool) -> No
 @pytest.mark.system
 @pytest.mark.parametrize("peer", ["running", "down", "silent", "removed"])
 def test_publishers_wait_for_the_first_attempt_to_connect(peer: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "HELLO_S", 2 * TIMEOUT_S)
+    monkeypatch.setattr(peer_link, "HELLO_S", 2 * TIMEOUT_S)
     if peer != "silent":  # only a silent peer may need the deadline
-        monkeypatch.setattr(module, "FIRST_CONNECT_S", 2 * TIMEOUT_S)
+        monkeypatch.setattr(connections, "FIRST_CONNECT_S", 2 * TIMEOUT_S)
 
     async def test() -> None:
         ports = dict(zip("ab", free_ports(2), strict=True))
@@ -199,10 +196,10 @@ def test_a_restarted_peer_is_reconnected() -> None:
             await until(lambda: not a.links.online("b"), "nothing is sent any more")
             a.say("b")
             ups = len(a.ups)
-            b.links.feature_level = 7  # it was upgraded
+            b.links.identity.feature_level = 7  # it was upgraded
             await b.start()
             await until(lambda: len(a.ups) > ups, "connected again")
-            assert a.links.feature_levels == {"b": 7}
+            assert a.links.identity.feature_levels == {"b": 7}
             a.say("b", 5)
             await until(lambda: b.mail, "mail comes")
             assert b.mail == [("a", Vote("a", "b", 5, 0, 0, False))], "and not what was sent meanwhile"
@@ -250,7 +247,7 @@ def test_the_reason_of_each_failed_attempt_is_kept(monkeypatch: pytest.MonkeyPat
                 failure = a.links.failures.recent().get("b")
                 return "" if failure is None else failure.text
 
-            b.links.cluster = "another"
+            b.links.identity.cluster = "another"
             a.links.dial()
             await until(lambda: "cannot resolve b.test: Temporary failure" in a.links.obstacle(), "lookup")
             dns.is_down = False
@@ -258,7 +255,7 @@ def test_the_reason_of_each_failed_attempt_is_kept(monkeypatch: pytest.MonkeyPat
             assert not a.links.obstacle(), "a peer that is down needs no explanation"
             dns.records["b.test"] = ["127.0.0.1"]
             await until(lambda: "during the handshake" in reason(), "handshake")
-            b.links.cluster = "c"
+            b.links.identity.cluster = "c"
             await until(lambda: a.ups, "connected")
             assert not a.links.failures.recent()
 
@@ -272,7 +269,7 @@ def test_a_lookup_may_take_longer_than_the_hello(monkeypatch: pytest.MonkeyPatch
             a.links.dial()
             await until(lambda: a.ups, "connected")
 
-    monkeypatch.setattr(module, "HELLO_S", 0.2)
+    monkeypatch.setattr(peer_link, "HELLO_S", 0.2)
     NameServer(monkeypatch, b=["127.0.0.1"]).delay_s = 0.3
     run(test)
 
@@ -294,7 +291,7 @@ def test_without_dns_only_the_known_peer_is_accepted_at_its_last_address(
             await until(lambda: len(a.ups) == 2, "the restarted peer is found")
 
             await b.links.close()
-            b.links.incarnation = 7
+            b.links.identity.incarnation = 7
             await b.links.listen("127.0.0.1", b.port)
             await until(lambda: "DNS has not confirmed" in caplog.text, "a stranger is rejected")
             assert not a.reset
@@ -408,8 +405,10 @@ def test_an_older_incarnation_cannot_reconnect_for_a_while() -> None:
             again.write(wire.hello("c", "b", 1) + _vote(9))
             assert await reader.read() == b""
             assert a.mail == []
-            assert any("a newer one has replaced" in told for told in a.links._logged_rejections)
-            a.links._stale_incarnations["b", 1] -= module.STALE_INCARNATION_S  # that time has passed
+            assert any("a newer one has replaced" in told for told in a.links.identity._logged_rejections)
+            a.links.identity._stale_incarnations["b", 1] -= (
+                identity.STALE_INCARNATION_S
+            )  # that time has passed
             third = await _speaker(a, 1)
             assert a.reset == ["b", "b"], "should we have met the two in the wrong order, it heals"
             for writer in (first, second, again, third):
@@ -432,9 +431,9 @@ def test_a_peer_with_a_new_directory_is_reconnected() -> None:
         a.say("b", 5), b.say("a", 6)
         await until(lambda: a.mail and b.mail, "mail goes both ways")
         assert b.reset == []
-        a.links._stale_incarnations["b", 2] -= module.STALE_INCARNATION_S  # that time has passed
+        a.links.identity._stale_incarnations["b", 2] -= identity.STALE_INCARNATION_S  # that time has passed
         with pytest.raises(wire.WireError, match="a newer one has replaced"):
-            a.links.met("b", 2)  # the replaced machine has booted again
+            a.links.on_hello("b", 2)  # the replaced machine has booted again
         await a.links.close()
         await b.links.close()
 
@@ -542,20 +541,20 @@ def test_connections_of_unknown_nodes_are_limited() -> None:
     async def test() -> None:
         async with ends("a") as (a,):
             calls = []
-            for number in range(module.INBOUND_MAX + 4):
+            for number in range(connections.INBOUND_MAX + 4):
                 reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
                 vote = Vote(f"g{number}", "a", 1, 0, 0, False)
                 writer.write(
                     wire.hello("c", f"g{number}", number) + wire.raft_messages(wire.plain([vote]), 0, 0)
                 )
                 calls.append((reader, writer))
-                if number < module.INBOUND_MAX:
+                if number < connections.INBOUND_MAX:
                     await until(lambda number=number: len(a.links._inbound) == number + 1, "it is taken in")
-            for reader, _ in calls[module.INBOUND_MAX :]:
+            for reader, _ in calls[connections.INBOUND_MAX :]:
                 async with asyncio.timeout(TIMEOUT_S):
                     with contextlib.suppress(ConnectionResetError):
                         assert await reader.read() == b""
-            assert len(a.mail) == module.INBOUND_MAX
+            assert len(a.mail) == connections.INBOUND_MAX
             for _, writer in calls:
                 writer.close()
             await until(lambda: not a.links._inbound, "all are forgotten")
@@ -565,7 +564,7 @@ def test_connections_of_unknown_nodes_are_limited() -> None:
 
 @pytest.mark.system
 def test_a_connection_without_hello_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "HELLO_S", 0.1)
+    monkeypatch.setattr(peer_link, "HELLO_S", 0.1)
 
     async def test() -> None:
         async with ends("a") as (a,):
@@ -611,8 +610,8 @@ def test_another_node_at_the_address_of_a_peer_is_refused() -> None:
         swapped = End("c", ports | {"c": ports["b"]})
         await a.start()
         await swapped.links.listen("127.0.0.1", ports["b"])
-        await until(lambda: a.links._logged_rejections, "it is told")
-        assert any("answered at the address of 'b'" in told for told in a.links._logged_rejections)
+        await until(lambda: a.links.identity._logged_rejections, "it is told")
+        assert any("answered at the address of 'b'" in told for told in a.links.identity._logged_rejections)
         assert not a.links.online("b")
         assert a.ups == []
         await a.links.close()
@@ -625,7 +624,7 @@ def test_another_node_at_the_address_of_a_peer_is_refused() -> None:
 def test_garbage_does_not_hide_later_rejections(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(module, "REJECTIONS_MAX", 2)
+    monkeypatch.setattr(identity, "REJECTIONS_MAX", 2)
 
     async def send(port: int, data: bytes) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -643,7 +642,7 @@ def test_garbage_does_not_hide_later_rejections(
 
             await send(a.port, wire.hello("c", "a"))
             assert "the same id" not in caplog.text
-            a.links._forget_rejections_at = 0.0
+            a.links.identity._forget_rejections_at = 0.0
             await send(a.port, wire.hello("c", "a"))
             assert "the same id" in caplog.text
 
@@ -654,7 +653,10 @@ def test_garbage_does_not_hide_later_rejections(
 def test_a_node_of_another_cluster_is_refused() -> None:
     async def test() -> None:
         async with ends("a", "b", clusters={"b": "d"}) as (a, b):
-            await until(lambda: a.links._logged_rejections and b.links._logged_rejections, "both say why")
+            await until(
+                lambda: a.links.identity._logged_rejections and b.links.identity._logged_rejections,
+                "both say why",
+            )
             assert a.ups == b.ups == []
 
     run(test)
@@ -662,7 +664,7 @@ def test_a_node_of_another_cluster_is_refused() -> None:
 
 @pytest.mark.system
 def test_a_peer_that_does_not_read_costs_little_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "QUEUED_MAX", 1 << 20)
+    monkeypatch.setattr(peer_link, "QUEUED_MAX", 1 << 20)
 
     async def test() -> None:
         ports = dict(zip("ab", free_ports(2), strict=True))

@@ -8,8 +8,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from ironkv.replication.peers import links as module
-from ironkv.replication.peers import wire
+from ironkv.replication.peers import connections, wire
 from ironkv.replication.peers.secret import check_nonce, check_proof, nonce, proof
 from ironkv.testing import free_ports
 from tests.replication.peers.test_links import TIMEOUT_S, End, run, until
@@ -23,8 +22,8 @@ async def two(one: bytes, other: bytes, *, allow_insecure: bool = False) -> Asyn
     ports = dict(zip("ab", free_ports(2), strict=True))
     ends = End("a", ports), End("b", ports)
     for end, secret in zip(ends, (one, other), strict=True):
-        end.links.secret, _, end.links.previous_secret = secret.partition(b"|")
-        end.links.allow_insecure = allow_insecure
+        end.links.identity.secret, _, end.links.identity.previous_secret = secret.partition(b"|")
+        end.links.identity.allow_insecure = allow_insecure
         await end.start()
     try:
         yield ends
@@ -66,7 +65,7 @@ def test_nodes_with_different_secrets_do_not_connect(
                 tries = a.links._links_made
                 await until(lambda tries=tries: a.links._links_made > tries, "another try")
             assert not a.ups + b.ups
-            assert not any(end.links.peers and end.links._incarnations for end in (a, b))
+            assert not any(end.links.peers and end.links.identity._incarnations for end in (a, b))
 
     run(test)
     lines = [record.getMessage() for record in caplog.records]
@@ -79,7 +78,7 @@ def test_node_with_two_secrets_connects_in_each_step_of_a_rotation(other: bytes,
     async def test() -> None:
         async with two(b"new|old", other) as (a, b):
             await until(lambda: a.ups and b.ups, "both are connected")
-            assert a.links.proved == {"b": shared}
+            assert a.links.identity.proved == {"b": shared}
 
     run(test)
 
@@ -147,7 +146,7 @@ def test_connections_without_a_valid_proof_are_closed(caplog: pytest.LogCaptureF
 @pytest.mark.system
 def test_silent_connections_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """A new connection replaces the oldest silent one."""
-    monkeypatch.setattr(module, "UNIDENTIFIED_MAX", 3)
+    monkeypatch.setattr(connections, "UNIDENTIFIED_MAX", 3)
 
     async def test() -> None:
         async with two(SECRET, SECRET) as (a, b):

@@ -91,10 +91,10 @@ class Pair:
         ports = dict(zip("ab", free_ports(2), strict=True))
         self.a = End("a", ports)
         self.b = End("b", ports, cluster="c" if kind == "members" else "another")
-        self.b.links.hosts["a"] = "a.example"
+        self.b.links.identity.hosts["a"] = "a.example"
         self.inbox = Inbox()
         for end in (self.a, self.b):
-            end.links.secret = SECRET
+            end.links.identity.secret = SECRET
             end.links.shards = self.inbox
 
     def connects(
@@ -194,10 +194,10 @@ def test_stranger_cannot_choose_its_own_name_as_an_id(
     pair: Pair, secret: bytes, own_secret: bytes, allow_insecure: bool, is_accepted: bool
 ) -> None:
     """A node that is unknown may be a new leader, so it could replace the log of a member."""
-    pair.a.name = pair.a.links.node_id = STRANGER
-    pair.a.links.secret = own_secret
-    pair.b.links.secret = secret
-    pair.a.links.allow_insecure = pair.b.links.allow_insecure = allow_insecure
+    pair.a.name = pair.a.links.identity.node_id = STRANGER
+    pair.a.links.identity.secret = own_secret
+    pair.b.links.identity.secret = secret
+    pair.a.links.identity.allow_insecure = pair.b.links.identity.allow_insecure = allow_insecure
     assert pair.connects(a=STRANGER, message=f"{STRANGER}@{STRANGER}".encode()) == is_accepted
 
 

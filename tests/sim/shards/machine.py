@@ -237,7 +237,9 @@ class Process(OpenNode):
         super().__init__(machine.shard.settings(machine))
         self.persistence.directory.incarnation = machine.incarnation
         self.scheduler._loop = Loop(machine)  # type: ignore[arg-type,assignment]
-        self.links.feature_levels |= {each.id: feature_level.LEVEL for each in machine.shard.machines}
+        self.links.identity.feature_levels |= {
+            each.id: feature_level.LEVEL for each in machine.shard.machines
+        }
 
     def begin(self) -> None:
         """Do what `Node._start` does, without the sockets."""

@@ -337,7 +337,7 @@ class Computer:
         process = self.process
         assert process is not None
         if life == sender.life:
-            process.links.feature_levels[sender.name] = sender.level
+            process.links.identity.feature_levels[sender.name] = sender.level
             process.on_first_message(sender)
         mail = wire.parse(frame[wire.HEAD.size :], sender.name, self.name)
         if self.visitor is not None:

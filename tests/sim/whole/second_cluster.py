@@ -137,9 +137,9 @@ def _found(cluster: Cluster, lost: Computer, gap: str, chance: Random) -> Comput
         cluster.world.run_until(cluster.world.now + 1_000)
     assert founder.process is not None
     # The simulation's nodes accept any peer, and so never learn whether a peer knows the secret.
-    founder.process.links.allow_insecure = gap == "other secret"
+    founder.process.links.identity.allow_insecure = gap == "other secret"
     if gap == "other secret":
-        founder.process.links.secret = b"the secret of the second cluster"
+        founder.process.links.identity.secret = b"the secret of the second cluster"
     return founder
 
 

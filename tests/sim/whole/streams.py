@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from ironkv.replication.peers import links, wire
+from ironkv.replication.peers import connections, wire
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -131,7 +131,7 @@ class Streams:
     def _dial(self, sender: Computer, receiver: Computer) -> None:
         """Connect again. In a real cluster, Raft's messages begin the connection even without a request."""
         if self._connect(sender, receiver) is None:
-            sender.later(links.RETRY_MAX_S * 1000, partial(self._dial, sender, receiver))
+            sender.later(connections.RETRY_MAX_S * 1000, partial(self._dial, sender, receiver))
 
     def _receiver_notices(self, stream: Stream) -> None:
         if not stream.has_receiver_noticed:

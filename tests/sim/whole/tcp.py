@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 from unittest import mock
 
 from ironkv.raft.messages import Message
-from ironkv.replication.peers import links, probes
+from ironkv.replication.peers import connections, links, peer_link, probes
 from ironkv.system.hangup import is_delivering
 from ironkv.system.keepalive import unacknowledged_s
 from tests.node.virtual import Socket
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 PACKET_MAX: Final = 1_400
 """Bytes of the largest write that passes a path with a wrong MTU."""
 DELAY_MS: Final = 0.5
-TIMEOUT_MS: Final = 1000 * links.UNACKNOWLEDGED_S
+TIMEOUT_MS: Final = 1000 * peer_link.UNACKNOWLEDGED_S
 """Time after which the kernel closes a connection on which nothing is acknowledged."""
 
 Path = tuple[str, str]
@@ -44,10 +44,10 @@ class End(Socket):
 
     other: End
 
-    def __init__(self, tcp: Tcp, computer: Computer, link: links.PeerLink) -> None:
+    def __init__(self, tcp: Tcp, computer: Computer, link: peer_link.PeerLink) -> None:
         self._tcp = tcp
         self.computer = computer
-        self.link: links.PeerLink | None = link
+        self.link: peer_link.PeerLink | None = link
         """The link; None once it is closed."""
         self.unacknowledged = 0
         self.is_blocked = False
@@ -169,27 +169,27 @@ class Tcp:
 
         def check_links() -> None:
             real._check_links()
-            computer.later(1000 * links.CHECK_S, check_links)
+            computer.later(1000 * connections.CHECK_S, check_links)
 
         real.send = send  # type: ignore[method-assign]
         real.incarnation = computer.incarnation
-        computer.later(self._chance.uniform(0, 1000 * links.CHECK_S), check_links)
+        computer.later(self._chance.uniform(0, 1000 * connections.CHECK_S), check_links)
         for peer in sorted(real.peers):
             process.peer_events.on_disconnect(peer)
-            for kind in (links._Dialled, links._Probing):
+            for kind in (peer_link.DialledLink, peer_link.ProbingLink):
                 computer.later(0, partial(self._dial, computer, self._cluster.machine(peer), kind))
 
-    def _dial(self, caller: Computer, callee: Computer, kind: type[links._Dialled]) -> None:
+    def _dial(self, caller: Computer, callee: Computer, kind: type[peer_link.DialledLink]) -> None:
         """Do what `Links._keep_dialled` does."""
         again = partial(self._dial, caller, callee, kind)
         path = caller.name, callee.name
         if path in self._closed or {path, path[::-1]} & self.cut or callee.process is None:
-            caller.later(1000 * links.HELLO_S, again)
+            caller.later(1000 * peer_link.HELLO_S, again)
             return
         assert caller.process is not None
         dialled = kind(caller.process.links, callee.name)
-        dialled.closed.add_done_callback(lambda _: caller.later(1000 * links.RETRY_FIRST_S, again))
-        accepted = links._AcceptedLink(callee.process.links)
+        dialled.closed.add_done_callback(lambda _: caller.later(1000 * connections.RETRY_FIRST_S, again))
+        accepted = peer_link.AcceptedLink(callee.process.links)
         here = End(self, caller, dialled)
         there = End(self, callee, accepted)
         here.other = there

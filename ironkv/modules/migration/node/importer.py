@@ -149,7 +149,7 @@ class RedisImporter(Feature, ReplyReceiver):
         self._read_gate = MigrationReadGate(server, self._replaces_keys)
         self.route(self._run_follow, lambda command: command.name == "IRONKV|FOLLOW")
         self.group.cron.every(STORAGE_INTERVAL_S, self.check)
-        if self.group.links.previous_secret:
+        if self.group.links.identity.previous_secret:
             self.group.cron.every(STORAGE_INTERVAL_S, self.reseal)
 
     def _run_follow(self, client: Client, command: Command, args: Args) -> bool:
@@ -158,7 +158,7 @@ class RedisImporter(Feature, ReplyReceiver):
         The password is sealed first, so that it is not logged or forwarded in the clear.
         """
         try:
-            seal_password(args, self.group.links.secret)
+            seal_password(args, self.group.links.identity.secret)
         except CommandError as error:
             if self.settings.forwards and not self.group.leading:  # otherwise `writes.run` refuses it
                 client.reply(error)
@@ -344,7 +344,7 @@ class RedisImporter(Feature, ReplyReceiver):
         if not login.is_sealed:
             return login.password
         try:
-            return sealed_password.unseal(login.password, self.group.links.secrets)
+            return sealed_password.unseal(login.password, self.group.links.identity.secrets)
         except ValueError as error:
             why = (
                 f"the stored password cannot be decrypted, because {error}: run `ironkv migrate SOURCE` again"
@@ -364,15 +364,18 @@ class RedisImporter(Feature, ReplyReceiver):
             return
         if state.phase is Phase.STOPPED:
             return
-        if any(links.proved.get(peer, links.secret) != links.secret for peer in group.reachable()):
+        if any(
+            links.identity.proved.get(peer, links.identity.secret) != links.identity.secret
+            for peer in group.reachable()
+        ):
             return
         for login in (state, state.sentinels):
             if login is None or not login.is_sealed:
                 continue
             with contextlib.suppress(ValueError):  # it is not sealed with the previous secret
-                password = sealed_password.unseal(login.password, [links.previous_secret])
+                password = sealed_password.unseal(login.password, [links.identity.previous_secret])
                 old = login.password.encode()
-                new = sealed_password.seal(password.encode(), links.secret)
+                new = sealed_password.seal(password.encode(), links.identity.secret)
                 if new != old:
                     self._note(EffectKind.RESEAL, state, old, new)
 

@@ -1,7 +1,7 @@
 """TCP connections on which this node sends messages to the nodes of other shards.
 
 A node connects to another node's cluster port when it first has a message for that node, and uses the
-connection only for sending. The handshake is the same as within a shard (`replication.peers.links`), with
+connection only for sending. The handshake is the same as within a shard (`replication.peers.peer_link`), with
 `wire.ANY_SHARD` as the cluster name. Messages may be lost.
 
 If DNS is slow or down, the node connects to the last known IP address (`system.resolver`), which another node
@@ -24,15 +24,9 @@ from typing import Final, cast
 
 from ironkv.replication.peers import wire
 from ironkv.replication.peers.backlog import must_publishers_wait
-from ironkv.replication.peers.links import (
-    HELLO_S,
-    QUEUED_MAX,
-    RETRY_FIRST_S,
-    Address,
-    Links,
-    OtherShards,
-    PeerLink,
-)
+from ironkv.replication.peers.connections import RETRY_FIRST_S, Address, OtherShards
+from ironkv.replication.peers.links import Links
+from ironkv.replication.peers.peer_link import HELLO_S, QUEUED_MAX, PeerLink
 from ironkv.system.failures import reason_of
 from ironkv.system.internal_errors import start_task
 from ironkv.system.open_files import OWN_FILES, raise_open_files_limit, unreserved

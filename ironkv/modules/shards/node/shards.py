@@ -187,7 +187,7 @@ class Shards(Feature, Observer):
             return "a standalone node cannot be a shard: set cluster.enabled"
         if not settings.redirects:
             return "shards use Redis Cluster redirects: set server.on_follower_write = redirect on every node"
-        if settings.tls.cluster and not self.group.links.secret:
+        if settings.tls.cluster and not self.group.links.identity.secret:
             return (
                 "shards authenticate each other with a common secret: set cluster.secret_file on every node"
             )

@@ -10,7 +10,7 @@ import pytest
 
 from ironkv.modules.shards.node import shard_links
 from ironkv.modules.shards.node.shard_links import ShardLinks
-from ironkv.replication.peers import links
+from ironkv.replication.peers import peer_link
 from ironkv.testing import free_ports
 from tests.replication.peers.test_links import End, until
 from tests.system.name_server import NameServer
@@ -119,7 +119,7 @@ def test_no_shard_is_dialled_with_a_reserved_descriptor(monkeypatch: pytest.Monk
 
 @pytest.mark.system
 def test_no_shard_is_accepted_with_a_reserved_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(links, "descriptor_ceiling", lambda leaves: 0)
+    monkeypatch.setattr(peer_link, "descriptor_ceiling", lambda leaves: 0)
     assert asyncio.run(exchange()) == []
 
 

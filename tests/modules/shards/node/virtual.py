@@ -13,7 +13,8 @@ import pytest
 from ironkv.modules.shards.node import directory
 from ironkv.modules.shards.node.messages import Envelope, decode_envelope
 from ironkv.modules.shards.state.sharding import Sharding
-from ironkv.replication.peers.links import Address, Links
+from ironkv.replication.peers.connections import Address
+from ironkv.replication.peers.links import Links
 from ironkv.replication.peers.wire import WireError
 from tests.node.virtual import STARTED_MS, Client, Cluster, VirtualClock, VirtualNode
 
