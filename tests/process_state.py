@@ -17,6 +17,7 @@ KNOWN = {
     "state.commands.admin.process_memory.process_memory": "reset",
     "state.commands.exact_forms.EXACT_FORMS": "filled at import",
     "state.commands.scripting.effects.REDIS_FORMS": "filled at import",
+    "state.commands.table.RETIRED": "filled at import",
     "state.commands.table.TABLE": "filled at import; the counters in its rows are reset",
     "state.commands.table.UNSUPPORTED": "filled at import",
     "state.keyspace.accesses._NO_RECORDS": "stays empty",

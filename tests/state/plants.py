@@ -29,8 +29,8 @@ PLANTS = (
     Plant(
         "a hash that has had deadlines differs from its loaded form",
         "state/types/field_expiry.py",
-        "if not self.deadlines.by_name:\n            return super().set_all",
-        "if False:\n            return super().set_all",
+        "if not self.deadlines.by_name and level >= feature_level.EQUAL_AFTER_LOAD:",
+        "if False:",
         EQUAL_FORMS,
     ),
     Plant(

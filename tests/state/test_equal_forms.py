@@ -25,7 +25,7 @@ from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.size_count import SizeCount
 from ironkv.state.keyspace.slot_codec import decode_slot, encode_slot
 from ironkv.state.slots import slot_of
-from ironkv.state.tables import encoding_limits
+from ironkv.state.tables import encoding_limits, feature_level
 from ironkv.state.tables.encoding_limits import EncodingLimits
 from ironkv.state.types import field_expiry, lists, overlay, zsets
 from ironkv.state.types.field_expiry import Deadlines
@@ -142,23 +142,29 @@ def test_every_entry_of_a_stream_is_found_by_its_id() -> None:
                 assert [*stream.entries.between(entry[0], entry[0])] == [entry], args
 
 
-def test_an_emptied_block_is_replaced() -> None:
+@pytest.mark.parametrize(("level", "key"), [(feature_level.OLDEST, 10), (feature_level.ORDERED_BLOCKS, 3)])
+def test_an_emptied_block_is_replaced_only_from_its_feature_level(level: int, key: int) -> None:
     local = Local(now_ms=1_000)
+    local.keyspace.feature_level = level
     for line in (
         "XADD k 10 f v", "XADD k 20 f v", "XDEL k 20", "XTRIM k MINID 15", "XSETID k 30 MAXDELETEDID 1",
         "XSETID k 2", "XADD k 3 f v",
     ):  # fmt: skip
         local.do(line)
-    assert local.db.values[SLOT][KEY].entries.keys == [3 << 64]
+    assert local.db.values[SLOT][KEY].entries.keys == [key << 64]
 
 
-def test_a_hash_that_has_had_deadlines_follows_a_lower_limit() -> None:
+@pytest.mark.parametrize(
+    ("level", "encoding"), [(feature_level.OLDEST, b"listpack"), (feature_level.LEVEL, b"hashtable")]
+)
+def test_a_hash_that_has_had_deadlines_follows_a_lower_limit(level: int, encoding: bytes) -> None:
     local = Local(now_ms=1_000)
+    local.keyspace.feature_level = level
     for line in ("HSET k a 1 b 2 c 3", "HEXPIRE k 9 FIELDS 1 a", "HPERSIST k FIELDS 1 a"):
         local.do(line)
     encoding_limits.active = EncodingLimits(hash_entries=2)
     local.do("HSET k a 4 b 5")
-    assert local.db.values[SLOT][KEY].encoding() == b"hashtable"
+    assert local.db.values[SLOT][KEY].encoding() == encoding
 
 
 def functions_of(action: Callable[[], object]) -> set[str]:

@@ -27,7 +27,7 @@ PLANTS = (
     Plant(
         "a new leader logs writes before the feature level",
         "replication/members/feature_level.py",
-        "self._group.keyspace.feature_level < feature_level.OLDEST:",
+        "self._group.keyspace.feature_level < feature_level.OLDEST_PEER:",
         "False:",
         ("tests/upgrade/test_refusals.py",),
     ),

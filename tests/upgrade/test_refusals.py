@@ -20,7 +20,7 @@ from ironkv.state.tables.feature_level import OLDEST
 from ironkv.storage.journal import Journal
 from tests.node.virtual import Cluster, Maker
 
-REMEDY = r"Use version 0\.10\.0 .* take a snapshot on each node \(SAVE\)"
+REMEDY = r"version 0\.4\.0 .* take a snapshot on each node \(SAVE\)"
 RAISE = [b"EFFECTS", [[b"FEATURE-LEVEL", OLDEST]]]
 RAISE_TOO_LITTLE = [b"EFFECTS", [[b"FEATURE-LEVEL", OLDEST - 1]]]
 WRITE = [b"SET", b"k", b"v"]
@@ -99,23 +99,6 @@ def test_an_empty_member_gets_a_snapshot_instead_of_entries_that_are_too_old(mak
     shutil.rmtree(cluster.path / "node3")
     cluster.boot().advance(3_000)
     assert cluster.nodes["node3"].keyspace.database(0).find(b"a") in (b"1", 1)
-
-
-def test_an_old_snapshot_from_the_leader_is_not_blamed_on_its_disk(
-    make_cluster: Maker, caplog: pytest.LogCaptureFixture
-) -> None:
-    cluster = make_cluster(snapshot={"trailing_log_entries": 0})
-    leader = cluster.boot().elect("node1")
-    leader.client().ask("SET a 1")
-    cluster.crash("node3")
-    shutil.rmtree(cluster.path / "node3")
-    leader.keyspace.feature_level = OLDEST - 1
-    leader.client().ask("BGSAVE")
-    cluster.advance(1_000)
-    leader.keyspace.feature_level = OLDEST
-    cluster.boot("node3").advance(1_000)
-    assert re.search(f"from node1 was rejected: .*{REMEDY}", caplog.text)
-    assert "sender's disk" not in caplog.text
 
 
 def test_a_new_leader_logs_the_level_before_any_write(make_cluster: Maker) -> None:

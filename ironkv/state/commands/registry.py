@@ -28,7 +28,7 @@ from ironkv.state.commands.admin import (
 from ironkv.state.commands.geo import geo, geo_search  # noqa: F401
 from ironkv.state.commands.keys import dump_restore, expire, keys, object_info, scan, sort  # noqa: F401
 from ironkv.state.commands.lists import list_elements, lists  # noqa: F401
-from ironkv.state.commands.scripting import eval, fcall, function_libraries  # noqa: F401
+from ironkv.state.commands.scripting import eval, fcall, function_libraries, refused_scripts  # noqa: F401
 from ironkv.state.commands.scripting.effects import EFFECTS, apply_effects
 from ironkv.state.commands.sets import set_operations, sets  # noqa: F401
 from ironkv.state.commands.sorted_sets import set_operations as sorted_set_operations  # noqa: F401

@@ -456,6 +456,8 @@ command_named: Final = TABLE.get
 
 UNSUPPORTED: Final[dict[bytes, str]] = {}
 """Why a command of Redis is missing, by its name in upper case. COMMAND INFO does not list it."""
+RETIRED: Final[dict[bytes, Handler]] = {}
+"""Handlers of subcommands that only old logs contain, by a name such as `IRONKV REFUSE-SCRIPT`."""
 
 
 def commands() -> list[Command]:
@@ -664,6 +666,8 @@ def logged_handler(args: Args) -> Handler:
     try:
         command = find(args)
     except CommandError as error:
+        if retired := RETIRED.get(b" ".join(args[:2]).upper()):
+            return retired
         name = c_text(args[0])
         text = f"the log holds the command {name}, which this version of IronKV does not know"
         raise UnknownData(text) from error

@@ -13,4 +13,5 @@ The tables
     feature_level     which commands and formats all members support during a rolling upgrade
     sessions          stored replies, so that a request that is retried after a failover runs only once
     master_name       the Sentinel master name of a Redis server from which the data was migrated
+    refused_scripts   an obsolete table that old snapshots may contain
 """

@@ -24,6 +24,7 @@ from ironkv.state.tables.feature_level import FeatureLevelTable
 from ironkv.state.tables.keyspace_events import KeyspaceEventsTable
 from ironkv.state.tables.libraries import LibrariesTable
 from ironkv.state.tables.master_name import MasterNameTable
+from ironkv.state.tables.refused_scripts import RefusedScriptsTable
 from ironkv.state.tables.scripts import ScriptsTable
 from ironkv.state.tables.sessions import SessionsTable
 from ironkv.state.tables.table import Table, TableFields
@@ -41,6 +42,7 @@ class Tables:
     libraries = LibrariesTable(2)
     encoding_limits = EncodingLimitsTable(3)
     users = UsersTable(4)
+    refused_scripts = RefusedScriptsTable(5)
     feature_level = FeatureLevelTable(6)
     sessions = SessionsTable(8)
     master_name = MasterNameTable(11)

@@ -12,6 +12,7 @@ from ironkv.modules.migration.cli.import_target import client_for_import
 from ironkv.modules.migration.cli.scan_source import Changes, ScanCopy
 from ironkv.modules.migration.commands import source_commands
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
+from ironkv.state.tables.feature_level import BLOOM_FILTERS
 from tests.node.virtual import Cluster, VirtualNode
 from tests.state.commands.local import Local
 from tests.state.rdb.test_import_target import FakeAccess, Nodes
@@ -61,6 +62,15 @@ def test_a_filter_above_maxmemory_is_refused_before_it_is_allocated(
     grow_to.assert_not_called()
 
 
+def test_filters_need_their_feature_level(node: VirtualNode) -> None:
+    client = node.client()
+    _, dumped = client.ask("BF.ADD k a", "DUMP k")
+    node.keyspace.feature_level = BLOOM_FILTERS - 1
+    for line in ("BF.ADD k b", "EVAL return(redis.call('BF.ADD','k','b')) 0"):
+        assert "needs feature level 5" in client.ask(line)[0]
+    assert client.call(b"RESTORE", b"other", b"0", dumped) == "-ERR Bad data format"
+
+
 def test_rules_name_the_category_and_the_commands(node: VirtualNode) -> None:
     client = node.client()
     client.ask("ACL SETUSER u on nopass ~* +@bloom -bf.loadchunk", "AUTH u any")
@@ -68,10 +78,12 @@ def test_rules_name_the_category_and_the_commands(node: VirtualNode) -> None:
     assert (added, loaded[:7], read[:7]) == (1, "-NOPERM", "-NOPERM")
 
 
-def test_a_misspelled_rule_is_rejected() -> None:
+def test_a_misspelled_rule_is_accepted_only_as_in_the_last_release() -> None:
     local = Local(1_000)
     assert "Unknown command" in str(local.do("ACL SETUSER u -bf.loadchnk"))
     assert local.ask(b"ACL SETUSER u -bf.load -cf.add".split()) == b"+OK\r\n"
+    local.keyspace.feature_level = BLOOM_FILTERS - 1
+    assert local.ask(b"ACL SETUSER u -bf.loadchnk +bf.add +@bloom".split()) == b"+OK\r\n"
 
 
 def test_only_a_new_item_is_a_change(node: VirtualNode) -> None:

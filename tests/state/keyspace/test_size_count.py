@@ -130,7 +130,7 @@ def test_a_structure_stays_open_while_its_handler_runs() -> None:
     with local.keyspace.writing():
         stream = local.db.find(b"s")
         before = local.keyspace.settled_bytes()
-        stream.add(2 << 64, [b"a", bytes(1_000)])
+        stream.add(2 << 64, [b"a", bytes(1_000)], local.keyspace.feature_level)
     assert local.keyspace.settled_bytes() > before + 1_000
 
 

@@ -23,6 +23,7 @@ from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import Deferred, KnownReply
 from ironkv.state.machine.state_machine import PURGE_BEFORE_WRITES, PURGE_MAX, StateMachine
+from ironkv.state.tables.feature_level import LEVEL, PROPORTIONAL_PURGE
 from tests.state.keyspace.observing import observe
 from tests.versions import new_machine
 
@@ -161,10 +162,11 @@ def test_each_entry_purges_a_limited_number_of_expired_keys() -> None:
     assert held == [count - PURGE_MAX, 10, 0, 0]
 
 
-def freed_by(items: list[Any], *, is_watched: bool = False) -> int:
+def freed_by(items: list[Any], level: int = LEVEL, *, is_watched: bool = False) -> int:
     """Return how many of 2,000 expired keys an entry with these items frees."""
     machine = new_machine()
     keyspace = machine.keyspace
+    keyspace.feature_level = level
     run(machine, 1, "SET a v EX 1000", "HSET h f 1 g 2", *[f"SET k{n} v PX 10" for n in range(2_000)])
     if is_watched:  # as on a node with subscribers, where SET takes another path
         keyspace.observers.add(Observer(), keys=KeyPrefixes({0: (b"",)}))
@@ -199,6 +201,10 @@ def test_an_entry_purges_in_proportion_to_the_ttls_that_it_sets(
 def test_the_reads_in_the_batch_of_a_leader_do_not_change_the_purge() -> None:
     """Followers find no item in this entry, or only the index of the database."""
     assert freed_by([3, KnownReply(None)]) == freed_by([3]) == freed_by([]) == PURGE_MAX
+
+
+def test_every_entry_purges_alike_below_the_feature_level() -> None:
+    assert freed_by(SETS, PROPORTIONAL_PURGE - 1) == freed_by([], PROPORTIONAL_PURGE - 1) == PURGE_MAX
 
 
 def test_expired_keys_do_not_pile_up_without_empty_entries() -> None:

@@ -26,6 +26,7 @@ from ironkv.state.slot_ranges import ALL_SLOTS
 from ironkv.state.tables.encoding_limits import EncodingLimits
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.tables.libraries import Libraries, Library
+from ironkv.state.tables.refused_scripts import RefusedScripts
 from ironkv.state.tables.registry import TABLES, Tables
 from ironkv.state.tables.scripts import ScriptCache
 from ironkv.state.tables.sessions import Sessions
@@ -75,6 +76,7 @@ SAMPLES: dict[str, Callable[[], Any]] = {
     "libraries": lambda: Libraries([Library(b"lib", b"text", ())]),
     "encoding_limits": lambda: EncodingLimits(hash_entries=7),
     "users": lambda: {b"ada": User(b"ada")},
+    "refused_scripts": lambda: RefusedScripts({b"a" * 40: b"why"}, {b"b" * 40: b"how"}),
     "feature_level": lambda: LEVEL,
     "migration": lambda: Migration(1, "redis", 6379),
     "sessions": _sessions,
@@ -104,8 +106,8 @@ def image_of(table: Table[Any], keyspace: Keyspace) -> bytes:
 
 def test_order_of_the_tables_is_that_of_earlier_versions() -> None:
     """The order is part of the digest, which replicas of different versions compare."""
-    assert [table.name for table in TABLES][:13] == [
-        "scripts", "libraries", "encoding_limits", "users", "feature_level", "migration",
+    assert [table.name for table in TABLES][:14] == [
+        "scripts", "libraries", "encoding_limits", "users", "refused_scripts", "feature_level", "migration",
         "sessions", "sharding", "indexes", "master_name", "change_feeds", "keyspace_events",
         "former_sharding",
     ]  # fmt: skip

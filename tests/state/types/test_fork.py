@@ -21,6 +21,7 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.tables import encoding_limits
 from ironkv.state.tables.encoding_limits import EncodingLimits
+from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.types import lists, overlay, zsets
 from ironkv.state.types.hashes import Hash
 from ironkv.state.types.lists import List
@@ -308,7 +309,7 @@ def _id(stream: Stream, number: int) -> int:
 
 
 def _add(stream: Stream, number: int) -> None:
-    stream.add(stream.last_id + 1 + number % 2, [b"f" if number % 5 else b"g", word(number)])
+    stream.add(stream.last_id + 1 + number % 2, [b"f" if number % 5 else b"g", word(number)], LEVEL)
 
 
 def _group(stream: Stream, number: int) -> ConsumerGroup:

@@ -21,6 +21,7 @@ from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.table import ONE_KEY, Args, Check, F, Route, allocation_of, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.rdb.formats.corrupt import Corrupt
+from ironkv.state.tables.feature_level import BLOOM_FILTERS
 
 
 def _write(
@@ -28,7 +29,9 @@ def _write(
 ) -> Callable[[F], F]:
     """Declare a write command."""
     flags = f"write denyoom @write @bloom +counts_changes {flags}"
-    return command(name, arity, Route.WRITE, flags, keys=ONE_KEY, key_flags=key_flags, check=check)
+    return command(
+        name, arity, Route.WRITE, flags, keys=ONE_KEY, key_flags=key_flags, check=check, level=BLOOM_FILTERS
+    )
 
 
 # -- creating a filter

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from ironkv.modules.bloom.state import rdb
 from ironkv.modules.bloom.state.bloom_filter import BloomFilter
+from ironkv.state.tables.feature_level import BLOOM_FILTERS
 from ironkv.state.types.definitions.value_type import (
     MOVED_ITEM_BYTES,
     Commands,
@@ -34,6 +35,7 @@ class BloomType(ValueType):
     name = BloomFilter.type_name
     title = "Bloom filter"
     structures = {name: BloomFilter}
+    level = BLOOM_FILTERS
     category = "bloom"
     event_class = "d"
     events = "bf.reserve bf.add bf.loadchunk"

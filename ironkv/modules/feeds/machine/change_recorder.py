@@ -258,7 +258,7 @@ def _append(feed: ChangeFeed, pending: _PendingRecords) -> None:
         stream.added = (stream.added + skipped) & HALF_MAX
     for record in pending.records:
         record += b"prev", previous
-        stream.add(id_, record)
+        stream.add(id_, record, database.keyspace.feature_level)
         previous = id_text(id_)
         id_ += 1
     feed.last_id = stream.last_id

@@ -22,9 +22,11 @@ from ironkv.errors import CommandError
 from ironkv.modules.search.commands.definitions import named_prefixes, remove_index
 from ironkv.modules.search.commands.flags import OF_SEARCH
 from ironkv.modules.search.commands.views import catalog_of, view_of
+from ironkv.modules.search.state.indexer import document_at
 from ironkv.modules.search.state.indexes import INDEXED_DATABASE, IndexDefinition
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import OK, Reply
+from ironkv.state.commands.deletion import delete
 from ironkv.state.commands.scripting.redis_call import Context, carry_out_write
 from ironkv.state.commands.table import TABLE, WRITE, Args, command, find, leader_handler_of, prefixes_of
 from ironkv.state.keyspace.keyspace import Database
@@ -73,10 +75,18 @@ def _dropped_index(db: Database, name: bytes) -> IndexDefinition:
 def ft_dropindex(db: Database, args: Args, now_ms: int) -> Reply:
     """Drop an index and its aliases, and with DD its documents: FT.DROPINDEX index [DD].
 
-    This handler applies the logged command, which has no DD: the leader replaces that option by explicit
-    deletions before it logs the command.
+    This handler applies the logged command. The leader replaces DD by explicit deletions before it logs the
+    command, so DD only appears in old entries, which IronKV 0.4.0 has logged. To give the same result as that
+    version, DD here deletes every key that has the index's prefix and type, even if the key could not be
+    indexed.
     """
-    remove_index(db, _dropped_index(db, args[1]))
+    dropped = _dropped_index(db, args[1])
+    remove_index(db, dropped)
+    if deletes_documents(args):
+        indexed = db.keyspace.database(INDEXED_DATABASE)
+        for key in [key for key in indexed.keys() if key.startswith(dropped.prefixes)]:  # noqa: SIM118
+            if document_at(indexed, dropped.on, key) is not None:
+                delete(indexed, key)
     return OK
 
 

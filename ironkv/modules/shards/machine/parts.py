@@ -25,7 +25,7 @@ from ironkv.state.keyspace.size_count import value_bytes
 from ironkv.state.keyspace.slot_codec import decode_slot, encode_slot
 from ironkv.state.slot_ranges import Ranges, Slot, slots_in
 from ironkv.state.slots import SLOTS, slot_of
-from ironkv.state.tables.feature_level import OLDEST
+from ironkv.state.tables.feature_level import OLDEST_PEER
 from ironkv.state.types.packing import IMMUTABLE
 from ironkv.state.types.value_types import type_of
 from ironkv.state.types.values import Value
@@ -158,10 +158,10 @@ class Backlog:
         being sent.
         """
         if self._large is not None:
-            return Copies([], self._next_piece(), OLDEST)
+            return Copies([], self._next_piece(), OLDEST_PEER)
         records: list[Record] = []
         keys = size = 0
-        level = OLDEST
+        level = OLDEST_PEER
         is_first_copy = not self.has_copied_all
         portions = self._first_copies() if is_first_copy else self._changes()
         for slot, some in portions:

@@ -52,7 +52,7 @@ from ironkv.state.commands.named_keys import named_keys
 from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 from ironkv.state.machine.items import commands_of
 from ironkv.state.slot_ranges import bits_of, slots_in
-from ironkv.state.tables.feature_level import OLDEST
+from ironkv.state.tables.feature_level import OLDEST_PEER
 from ironkv.system.clock import seconds_to_lose
 from ironkv.system.resend_timer import ResendTimer
 
@@ -122,13 +122,13 @@ class _SlotTransfer:
         """SHA-1 of the scripts that this attempt has sent."""
         self.script_passes: set[bool] = set()
         """For each complete pass over the scripts, whether the slots were frozen. There is one of each."""
-        self.level = OLDEST
+        self.level = OLDEST_PEER
         """Feature level that `part` needs."""
         self.is_confirmed = False
         """Whether the target has applied `part`."""
         self.is_complete = False
         """Whether the target has all keys. Only the decision of the first shard is missing then."""
-        self.target_level = OLDEST
+        self.target_level = OLDEST_PEER
         """Highest feature level that the target has reported."""
         self.room: int | None = None
         """Bytes that the target could still import, by its last answer; None if it does not report that."""
@@ -478,7 +478,7 @@ class Export(Observer):
         """Return the next part, and the feature level that it needs."""
         head = transfer.move.id, transfer.attempt, number
         if scripts := self._take_scripts(transfer):
-            return PartWithScripts(*head, [], self._frozen_at_ms(), False, scripts), OLDEST
+            return PartWithScripts(*head, [], self._frozen_at_ms(), False, scripts), OLDEST_PEER
         backlog = transfer.backlog
         records, piece, level = backlog.take()
         is_last = self._own.sharding.is_frozen and backlog.has_copied_all and not backlog.changed

@@ -22,7 +22,7 @@ from ironkv.modules.shards.state.shard_map import ShardMap, ShardMember
 from ironkv.modules.shards.state.sharding import ImportState, ShardHistory
 from ironkv.replication.members.address_book import ClientPorts
 from ironkv.replication.members.member_health import Health
-from ironkv.state.tables.feature_level import OLDEST
+from ironkv.state.tables.feature_level import OLDEST_PEER
 
 
 class MoveProgress(Struct, frozen=True, array_like=True):
@@ -66,7 +66,7 @@ class Heartbeat(Struct, frozen=True, tag=10, array_like=True):
     """Progress of the move whose source this shard is, if there is one."""
     http_port: int = 0
     """Port of the leader's console; 0 if it has none."""
-    level: int = OLDEST
+    level: int = OLDEST_PEER
     """Feature level that the shard uses."""
     shared_index: int = 0
     """Index in the log of the first shard at which the shard last compared or copied the shared state."""
@@ -142,7 +142,7 @@ class PartOffer(Struct, tag=13, array_like=True):
     part: Part | PartWithPiece | PartWithScripts
     shared: bytes
     """Digest of the source's users, functions and encoding limits."""
-    level: int = OLDEST
+    level: int = OLDEST_PEER
     """Feature level that the part needs."""
 
 
@@ -156,7 +156,7 @@ class PartAck(Struct, tag=14, array_like=True):
     """Cluster time of the target."""
     obstacle: str
     """Why the part was refused, or an empty string."""
-    level: int = OLDEST
+    level: int = OLDEST_PEER
     """Feature level of the target."""
     room: int | None = None
     """Bytes that the target could still import at the last offer."""

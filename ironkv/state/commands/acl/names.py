@@ -67,4 +67,4 @@ def is_absent(name: bytes, level: int) -> bool:
     if prefix is None:
         return False
     levels = (row.level for known, row in TABLE.items() if known.startswith(prefix))
-    return not any(type(each) is int and each <= level for each in levels)
+    return not any(type(each) is int and 0 < each <= level for each in levels)

@@ -231,7 +231,10 @@ def _with_channel(selector: Selector, pattern: bytes) -> Selector:
 def level_of(words: Iterable[bytes]) -> int:
     """Return the lowest feature level at which all nodes know the commands that these ACL rules name.
 
-    The leader rejects an ACL SETUSER before logging it if the cluster is below that level.
+    The leader rejects an ACL SETUSER before logging it if the cluster is below that level. Do not repeat this
+    check when the logged command is applied. Version 0.5.0 did not require the level for some rules, so an
+    old log may contain an ACL SETUSER that fails the check. Suppose that this command took a permission away
+    from a user. If a replay of the log rejected the command, the user would have the permission again.
     """
     level = 0
     for word in words:

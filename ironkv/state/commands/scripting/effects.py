@@ -23,7 +23,7 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.table import Handler, command_named, logged_handler
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.feature_level import OLDEST, check_supported
+from ironkv.state.tables.feature_level import check_replayed
 from ironkv.state.tables.libraries import Library
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.users import User
@@ -153,7 +153,7 @@ def _raise_feature_level(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply [FEATURE-LEVEL, number]. Raises FatalError if this node does not support it."""
     # A leader that has not applied the log yet may log a lower level than the cluster already has.
     level = max(db.keyspace.feature_level, item[1])
-    check_supported(level, OLDEST)
+    check_replayed(level)
     db.keyspace.feature_level = level
     return OK
 

@@ -194,7 +194,7 @@ def xadd(db: Database, args: Args, now_ms: int) -> Reply:
         id_ = _id_after(last, pattern)
     elif (id_ := now_ms << 64) <= last:
         id_ = last + 1
-    stream.add(id_, args[index:])
+    stream.add(id_, args[index:], db.keyspace.feature_level)
     db.notify(b"xadd", key)
     if cut is not None and stream.trim(cut):
         db.publish_event(b"xtrim", key)

@@ -51,8 +51,8 @@ PLANTS = (
     Plant(
         "relay: an abort is recorded as a switch",
         "modules/migration/commands/follow.py",
-        "    else:\n        _record_switch(keyspace, names_of(current))",
-        "    _record_switch(keyspace, names_of(current))",
+        "elif keyspace.feature_level >= RECORDED_SWITCH:",
+        "if keyspace.feature_level >= RECORDED_SWITCH:",
         RELAY,
     ),
     Plant(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ironkv.modules.migration.state.switch import SCAN_MARK, SWITCH, Switch, source_names
+from ironkv.state.tables.feature_level import OLDEST, RECORDED_SWITCH
 from tests.modules.migration.test_follow import Replica
 
 
@@ -12,11 +13,15 @@ def sample() -> Switch:
     return Switch(3, source_names([("s1", 26379), ("::1", 26379)], "orders"))
 
 
-@pytest.mark.parametrize(("ending", "expected"), [("", ("redis:6379",)), ("DISCARD", ())])
+@pytest.mark.parametrize(
+    ("level", "ending", "expected"),
+    [(RECORDED_SWITCH, "", ("redis:6379",)), (RECORDED_SWITCH, "DISCARD", ()), (OLDEST, "", ())],
+)
 def test_only_a_switch_is_recorded_and_only_until_the_next_migration(
-    ending: str, expected: tuple[str, ...]
+    level: int, ending: str, expected: tuple[str, ...]
 ) -> None:
     replica = Replica()
+    replica.keyspace.tables.feature_level = level
     replica.follow()
     replica.run(f"IRONKV FOLLOW NO ONE {ending}")
     replica.run("IRONKV FOLLOW NO ONE")  # a tool that repeats its command
