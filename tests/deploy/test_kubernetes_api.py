@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from tests.deploy.chart import CHART, helm, yaml_of
+from tests.deploy.chart import CHART, helm
 from tests.deploy.kubernetes_api import KubernetesApi
-from tests.deploy.test_kubernetes import REQUIRED, named
+from tests.deploy.test_kubernetes import REQUIRED
 
 pytestmark = pytest.mark.system
 
@@ -208,22 +208,6 @@ def test_tls_changes_only_with_a_confirmed_downtime(release: Installed, has_tls:
     release.set_ready(0, 1, 2)
     release.refuses("allowDowntimeInRevision=3, and then run: kubectl -n prod delete statefulsets", tls=after)
     release.apply(tls=after, allowDowntimeInRevision=3)
-
-
-def test_pods_of_the_previous_chart_keep_their_settings_until_they_are_replaced(release: Installed) -> None:
-    release.apply()
-    path = "/api/v1/namespaces/prod/configmaps/ironkv"
-    files = {"ironkv-0.toml": "[cluster]\nenabled = true\n"}
-    metadata = release.objects[f"{path}-members"]["metadata"] | {"name": "ironkv"}
-    release.objects[path] = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": files}
-    del release.objects[SET]["metadata"]["annotations"]["ironkv/pod-checksum"]
-    release.finish_rollout()
-    for tag in ("misspelled", "corrected"):
-        manifest = release.apply(image=VALUES["image"] | {"tag": tag})["manifest"]
-        assert named(yaml_of(manifest), "ConfigMap", "ironkv")["data"] == files
-    release.finish_rollout()
-    release.apply()
-    assert path not in release.objects
 
 
 def test_founders_join_once_the_cluster_exists_and_has_other_nodes(release: Installed) -> None:

@@ -20,7 +20,7 @@ from tests.deploy.chart import CHART, CHART_VERSION
 from tests.kubernetes.api import ADDRESS, DOMAIN, apply, run
 from tests.kubernetes.image import REPOSITORY, ROOT
 from tests.kubernetes.machine import NAME
-from tests.kubernetes.steps import BACKUP, RESET, WAIT_S, WRITES, Operator, Release, until
+from tests.kubernetes.steps import BACKUP, WAIT_S, WRITES, Operator, Release, until
 from tests.modules.archive.s3 import S3Server
 from tests.programs import ANY_REDIS
 from tests.write_load import WriteLoad
@@ -127,7 +127,7 @@ class NewUser(Operator):
         crash("shop-0")
         until(lambda: container_of(shop.get("pods", "shop-0")).get("restartCount"), "the restart of shop-0")
         until(lambda: is_ready(shop.get("pods", "shop-0")), "shop-0 with its old settings")
-        shop.helm("upgrade", {"settings.limits.maxclient": "null"}, RESET)
+        shop.helm("upgrade", {"settings.limits.maxclient": "null"})
         shop.wait_for_rollout()
 
     def upgrade_while_a_pod_is_down(self) -> None:

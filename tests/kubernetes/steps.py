@@ -37,7 +37,6 @@ VALUES: Final = {
     "proxy.replicas": 1, "proxy.resources.requests.cpu": "10m", "backup.resources.requests.cpu": "10m",
 }  # fmt: skip
 BACKUP: Final = {"backup.enabled": "true", "backup.storageClass": "local", "backup.size": "1Gi"}
-RESET: Final = "--reset-then-reuse-values"
 RELEASES: Final = ("shop", "copy", "heir")
 WRITES: Final = Pattern(rest_s=0.05, writes_per_connection=5)
 
@@ -80,7 +79,7 @@ class Release:
         if action == "install":
             values = {**VALUES, "fullnameOverride": self.name, **values}
         options = [f"--set={name}={value}" for name, value in values.items()]
-        options += ["--reuse-values"] if action == "upgrade" and RESET not in more else []
+        options += ["--reset-then-reuse-values"] if action == "upgrade" else []
         notes = run("helm", action, self.name, chart, "-n", self.namespace, *options, *more)
         if action == "install":
             self.password = self.secret(self.name, "password")

@@ -1,4 +1,4 @@
-{{- if and (.Values.archive).url .Values.archive.verify.enabled }}
+{{- if and .Values.archive.url .Values.archive.verify.enabled }}
 {{- $verify := .Values.archive.verify -}}
 {{- if and .Values.archive.recipients (not $verify.identitySecret) -}}
 {{- fail "archive.verify.identitySecret is not set: verifying an encrypted archive needs its private key" -}}

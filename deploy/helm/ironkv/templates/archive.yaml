@@ -1,4 +1,4 @@
-{{- if (.Values.archive).url }}
+{{- if .Values.archive.url }}
 {{- $name := include "ironkv.fullname" . -}}
 {{- $selector := include "ironkv.selectorOf" (list . "archive") -}}
 apiVersion: apps/v1

@@ -22,7 +22,7 @@ spec:
     {{- end }}
     {{- range uniq $qualified }}
     - "{{ . }}.{{ $namespace }}.svc"
-    - "{{ . }}.{{ $namespace }}.svc.{{ $.Values.clusterDomain | default "cluster.local" }}"
+    - "{{ . }}.{{ $namespace }}.svc.{{ $.Values.clusterDomain }}"
     {{- end }}
   issuerRef: {{- toYaml (required "tls.certManager.issuerRef must name the issuer of the certificates" .Values.tls.certManager.issuerRef) | nindent 4 }}
 {{- end }}

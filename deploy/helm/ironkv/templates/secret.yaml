@@ -27,7 +27,7 @@ metadata:
 type: Opaque
 data:
   REDIS_URL: {{ print $url ":6379" | b64enc }}
-  {{- with and ($.Values.proxy).enabled (int $.Values.proxy.failFastPort) }}
+  {{- with and $.Values.proxy.enabled (int $.Values.proxy.failFastPort) }}
   REDIS_FAIL_FAST_URL: {{ print $url ":" . | b64enc }}
   {{- end }}
 {{- end }}

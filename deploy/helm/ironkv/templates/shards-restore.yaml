@@ -4,7 +4,7 @@ pods meanwhile. The upgrade that clears restore.from starts them.
 */ -}}
 {{- $shards := include "ironkv.shards" . | int -}}
 {{- $job := print (include "ironkv.fullname" .) "-restore" -}}
-{{- $restore := .Values.restore | default dict -}}
+{{- $restore := .Values.restore -}}
 {{- if and (gt $shards 1) $restore.from }}
 {{- if ne (int .Values.founders) 1 }}
 {{- fail "restore.from restores into a single node of each shard: set founders=1" }}

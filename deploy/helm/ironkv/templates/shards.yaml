@@ -6,7 +6,7 @@
 {{- fail "shards need the proxy or clients of Redis Cluster: change your applications to one of these, and set onFollowerWrite=redirect (docs/guides/shards.md)" }}
 {{- end }}
 {{- end }}
-{{- if and (gt $shards 1) (not (.Values.restore).from) }}
+{{- if and (gt $shards 1) (not .Values.restore.from) }}
 {{- $pod := include "ironkv.scriptPod" (list . (include "ironkv.addShards" .) (include "ironkv.clientSecret" (list . "password"))) }}
 apiVersion: batch/v1
 kind: Job

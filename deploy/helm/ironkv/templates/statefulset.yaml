@@ -59,7 +59,7 @@ connect to the others, so the rollout would stop there. The new proxies would re
 {{- include "ironkv.mustSurviveRollout" (list . $present) -}}
 {{- end -}}
 {{- /* A job restores all shards together, before they have pods. */ -}}
-{{- if and (.Values.restore).from (ne (include "ironkv.shards" .) "1") -}}
+{{- if and .Values.restore.from (ne (include "ironkv.shards" .) "1") -}}
 {{- $replicas = 0 -}}
 {{- end -}}
 apiVersion: apps/v1
