@@ -123,7 +123,7 @@ class PeerEvents(LinkEvents):
                 )
 
         match content:
-            case [transfer.SKIPS, bytes(lines)]:
+            case [transfer.SKIPS, bytes(lines), *_]:
                 group.skips.of_peers[peer] = frozenset(skips_in(lines))
             case _ if not group.loading:
                 group.scheduler.guard(work)

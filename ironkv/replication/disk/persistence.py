@@ -512,20 +512,20 @@ class Persistence:
     def on_snapshot_part(self, peer: str, content: list[object]) -> None:
         """Handle a message of a snapshot transfer from a peer. Raises Damaged if it is invalid."""
         match content:
-            case [transfer.OFFER, int(index), bytes(manifest)] if peer == self._env.leader():
+            case [transfer.OFFER, int(index), bytes(manifest), *_] if peer == self._env.leader():
                 log.debug("%s offers snapshot %d", peer, index)
                 self._receiving.offered(
                     peer, index, manifest, self._covered_index, self._env.driver.core.term
                 )
-            case [transfer.WANT, int(index)] if peer in self._env.driver.core.configuration.everybody:
+            case [transfer.WANT, int(index), *_] if peer in self._env.driver.core.configuration.everybody:
                 if index <= self._machine.applied + 1 and not self.refetching.active:
                     self.requests.add(peer, index, self._env.monotonic_ms())
-            case [transfer.FETCH, int(index), bytes(after)]:
+            case [transfer.FETCH, int(index), bytes(after), *_]:
                 log.debug("%s fetches a piece of snapshot %d", peer, index)
                 self._sending.fetched(peer, index, after)
-            case [transfer.KEEP, int(index)]:
+            case [transfer.KEEP, int(index), *_]:
                 self._sending.keep(peer, index)
-            case [transfer.RECORDS, int(index), bytes(after), list(pairs), int(more)]:
+            case [transfer.RECORDS, int(index), bytes(after), list(pairs), int(more), *_]:
                 self._receiving.received(peer, index, after, pairs, more)
 
     @property

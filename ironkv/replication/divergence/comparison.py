@@ -184,23 +184,25 @@ class ReplicaComparison(ReplyReceiver):
         """
         group = self._group
         match content:
-            case [transfer.DIGEST, bytes(version), int(index), bytes(digest)] if version == VERSION:
+            case [transfer.DIGEST, bytes(version), int(index), bytes(digest), *_] if version == VERSION:
                 # A busy leader may still be hashing the entry of the member's last digest, and would then
                 # find nothing to compare its own with. The member will send the new one again.
                 if peer not in self._reports or self._reports[peer][0] != self._hasher.index:
                     self._reports[peer] = index, digest
                 self._compare()
-            case [transfer.DIGEST, bytes(), int(), bytes()] if group.is_member(peer):
+            case [transfer.DIGEST, bytes(), int(), bytes(), *_] if group.is_member(peer):
                 self._stop_if_suspect(peer)
-            case [transfer.SUSPECT, bytes(version), int()] if version != VERSION:
+            case [transfer.SUSPECT, bytes(version), int(), *_] if version != VERSION:
                 group.links.send_snapshot_part(peer, [transfer.DIGEST, VERSION, 0, b""])
-            case [transfer.SUSPECT, bytes(), int(index)] if group.is_member(peer):
+            case [transfer.SUSPECT, bytes(), int(index), *_] if group.is_member(peer):
                 is_new = peer not in self._suspects
                 self._suspects[peer] = index, group.scheduler.monotonic_ms()
                 self._reports.pop(peer, None)  # its digest follows, unless it has restarted since
                 if is_new and group.leading:
                     self._request_comparison()
-            case [transfer.DIFFERS | transfer.CONFIRMED, int(index), bytes(digest)] if peer == group.leader():
+            case [transfer.DIFFERS | transfer.CONFIRMED, int(index), bytes(digest), *_] if (
+                peer == group.leader()
+            ):
                 self._accept(index, digest)
 
     # -- a suspect state

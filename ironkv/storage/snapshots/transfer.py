@@ -82,7 +82,7 @@ OFFER, FETCH, RECORDS, DIGEST, DIFFERS, WANT, SUSPECT, CONFIRMED, SKIPS, KEEP = 
 """Kinds of the messages that `TransferEnv.send_snapshot_part` sends.
 
 DIGEST, DIFFERS, SUSPECT and CONFIRMED belong to `replication.divergence.comparison`, and SKIPS to
-`replication.divergence.skip_check`.
+`replication.divergence.skip_check`. A receiver ignores further fields, which a later version may append.
 """
 
 
