@@ -29,6 +29,7 @@ from bench import (
     overload,
     pauses,
     proxy_connections,
+    read_modes,
     regression,
     restart,
     search,
@@ -41,9 +42,9 @@ from bench.report import Report
 from ironkv.storage.disk_space import filesystem
 
 SECTIONS = (
-    "regression", "headline", "workloads", "ways", "durable", "jobs", "rates", "proxy", "memory", "pauses",
-    "commands", "sizes", "cost", "failover", "join", "replay", "connections", "json", "documents", "search",
-    "limits", "busy", "faults",
+    "regression", "headline", "reads", "workloads", "ways", "durable", "jobs", "rates", "proxy", "memory",
+    "pauses", "commands", "sizes", "cost", "failover", "join", "replay", "connections", "json", "documents",
+    "search", "limits", "busy", "faults",
 )  # fmt: skip
 NOT_IN_ALL = frozenset({"jobs", "faults"})
 """Sections that need the packages of the tests, and so are not a part of `all`."""
@@ -103,6 +104,8 @@ def _measure(
             )
         case "headline":
             report.headline = headline.measure(parent, report.rounds, 4_000 if quick else 60_000, log)
+        case "reads":
+            report.reads = read_modes.measure(parent, report.rounds, 4_000 if quick else 30_000, log)
         case "workloads":
             report.workloads = workloads.measure(
                 parent, report.rounds, 1_600 if quick else 6_400, is_wanted, log

@@ -25,6 +25,7 @@ from bench import (
     key_sizes,
     pauses,
     proxy_connections,
+    read_modes,
     regression,
     throughput,
     ways,
@@ -59,6 +60,7 @@ class Report:
     """Load average of the machine before the run."""
     regression: regression.Comparison | None = None
     headline: dict[str, durable.Rates] = field(default_factory=dict)
+    reads: read_modes.Results = field(default_factory=dict)
     workloads: workloads.Results = field(default_factory=dict)
     ways: ways.Results = field(default_factory=dict)
     durable: dict[int, durable.Rates] = field(default_factory=dict)
@@ -89,7 +91,7 @@ class Report:
         found += key_sizes.goals(self.key_sizes) + client_counts.goals(self.client_counts)
         if self.pauses is not None:
             found += pauses.goals(self.pauses)
-        found += cost.goals(self.cost)
+        found += cost.goals(self.cost) + read_modes.goals(self.reads)
         if self.failover is not None:
             found.append((KILLED, median(self.failover.killed)))
             found.append((KILLED_WORST, max(self.failover.killed)))
@@ -133,6 +135,7 @@ class Report:
         ]
         for heads, found in (
             headline.answers(self.headline),
+            read_modes.answers(self.reads),
             workloads.answers(self.workloads),
             *ways.answers(self.ways),
             durable.answers(self.durable),
@@ -191,6 +194,10 @@ class Report:
             "rounds": self.rounds,
             "quick": self.quick,
             "headline": {name: asdict(rates) for name, rates in self.headline.items()},
+            "reads": {
+                name: {mode: [each._asdict() for each in samples] for mode, samples in modes.items()}
+                for name, modes in self.reads.items()
+            },
             "workloads_us": {
                 name: {style: asdict(times) for style, times in styles.items()}
                 for name, styles in self.workloads.items()
