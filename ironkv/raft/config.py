@@ -25,7 +25,7 @@ class RaftConfig:
     followers refuse to vote, which they do for their own timeout (reads.py).
     """
     lease_reads: bool = True
-    """Whether leases are used. If not, every read waits for a ReadIndex round."""
+    """Whether leases are used. If not, reads wait for a ReadIndex round, except on the only voter."""
     window_messages: int = 64
     window_bytes: int = 8 * MIB
     """Limit on unacknowledged data per follower: `window_messages` Appends, or `window_bytes` bytes."""

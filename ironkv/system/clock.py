@@ -24,8 +24,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 _SOURCE: Final = Path("/sys/devices/system/clocksource/clocksource0/current_clocksource")
-STOPPABLE: Final = ("kvm-clock", "hyperv", "xen")
-"""Prefixes of Linux clock sources that stop while a hypervisor pauses the machine."""
+_CPU: Final = Path("/proc/cpuinfo")
+_SOURCES_OF_GUESTS: Final = ("kvm-clock", "hyperv", "xen")
+"""Prefixes of Linux clock sources that only a hypervisor provides."""
 
 STEP_MIN_MS: Final = 500.0
 """The cluster clock jumps forward once it is more than this many ms behind a majority of the voters."""
@@ -150,8 +151,18 @@ def source() -> str:
 
 
 def may_stop() -> bool:
-    """Return whether `boot_ms` stops while a hypervisor pauses this machine. If so, leases are not safe."""
-    return source().startswith(STOPPABLE)
+    """Return whether a hypervisor may pause this machine together with `boot_ms`. If so, leases are not safe.
+
+    The result is False only if the machine shows that it has no hypervisor, which takes the flags of an x86
+    CPU. Other CPUs, such as ARM, look the same in a guest. A hypervisor can hide its flag, so its clock
+    source counts too.
+    """
+    try:
+        with _CPU.open() as lines:
+            flags = next((line.split() for line in lines if line.startswith("flags")), None)
+    except OSError:
+        return True
+    return flags is None or "hypervisor" in flags or source().startswith(_SOURCES_OF_GUESTS)
 
 
 def wall_ms() -> float:

@@ -270,11 +270,10 @@ def test_open_access_is_found() -> None:
 
 
 def test_slower_reads_of_a_virtual_machine_are_explained() -> None:
-    facts = {"host_clock_may_stop": "1", "host_clock_source": "kvm-clock", "raft.reads": "auto"}
+    facts = {"host_clock_may_stop": "1", "raft.reads": "auto"}
     (finding,) = (each for each in judged(cluster(**facts)) if each.subject == "leases")
     assert finding.level is Level.FINE
-    assert "node2: as leader it confirms reads with a majority" in finding.text
-    assert "kvm-clock" in finding.text
+    assert "node2: a majority confirms the reads" in finding.text
 
 
 def test_lost_nodes_broken_links_and_missing_leaders_are_found() -> None:

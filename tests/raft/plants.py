@@ -378,14 +378,14 @@ PLANTS = (
     Plant(
         "a lease without an entry of its own term",
         "raft/leader.py",
-        "or self.transfer is not None or self._log.commit < self.first_of_term:",
-        "or self.transfer is not None:",
+        "if self.transfer is not None or self._log.commit < self.first_of_term:",
+        "if self.transfer is not None:",
     ),
     Plant(
         "a lease while leadership is handed over",
         "raft/leader.py",
-        "if not self._config.lease_reads or self.transfer is not None or self._log",
-        "if not self._config.lease_reads or self._log",
+        "if self.transfer is not None or self._log.commit",
+        "if self._log.commit",
     ),
     Plant(
         "a lease longer than the promise it rests on",

@@ -94,8 +94,11 @@ def test_resumed_leader_whose_clock_stopped_returns_no_stale_read(
     guest's CLOCK_BOOTTIME.
     """
     source = tmp_path / "current_clocksource"
-    source.write_text("kvm-clock\n")
+    source.write_text("tsc\n")
     monkeypatch.setattr(clock, "_SOURCE", source)
+    cpu = tmp_path / "cpuinfo"
+    cpu.write_text("flags\t\t: fpu tsc hypervisor\n")
+    monkeypatch.setattr(clock, "_CPU", cpu)
     cluster = make_cluster(reads="auto").boot()
     old = cluster.elect("node1")
     client = old.client()

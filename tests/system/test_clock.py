@@ -19,20 +19,27 @@ HAPPENINGS = ("heard", "leader", "anchor", "pace")
 bad = st.sampled_from([-YEAR, -3_600_000.0, 3_600_000.0, YEAR])
 
 
+METAL = "processor\t: 0\nflags\t\t: fpu tsc constant_tsc\nvmx flags\t: ept\n"
+GUEST = "processor\t: 0\nflags\t\t: fpu tsc constant_tsc hypervisor\n"
+ARM = "processor\t: 0\nFeatures\t: fp asimd\n"
+
+
 @pytest.mark.parametrize(
-    ("source", "reads"),
+    ("cpu", "source", "reads"),
     [
-        ("kvm-clock", "read_index"), ("hyperv_clocksource_tsc_page", "read_index"), ("xen", "read_index"),
-        ("tsc", "lease"), ("hpet", "lease"), (None, "lease"),
+        (METAL, "tsc", "lease"), (METAL, "hpet", "lease"), (METAL, None, "lease"),
+        (GUEST, "tsc", "read_index"), (ARM, "arch_sys_counter", "read_index"), (None, "tsc", "read_index"),
+        (METAL, "kvm-clock", "read_index"), (METAL, "hyperv_clocksource_tsc_page", "read_index"),
+        (METAL, "xen", "read_index"),
     ],
 )  # fmt: skip
-def test_leases_are_off_on_clocks_that_a_hypervisor_stops(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str | None, reads: str
+def test_only_a_machine_that_shows_no_hypervisor_uses_a_lease(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cpu: str | None, source: str | None, reads: str
 ) -> None:
-    file = tmp_path / "current_clocksource"
-    if source is not None:
-        file.write_text(f"{source}\n")
-    monkeypatch.setattr(clock, "_SOURCE", file)
+    for name, text in ("_CPU", cpu), ("_SOURCE", source):
+        if text is not None:
+            (tmp_path / name).write_text(f"{text}\n")
+        monkeypatch.setattr(clock, name, tmp_path / name)
     assert mode_of("auto") == reads
     assert [mode_of(each) for each in ("lease", "read_index")] == ["lease", "read_index"]
 

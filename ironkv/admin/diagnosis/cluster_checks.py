@@ -40,7 +40,8 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     yield from _links(up)
     yield from _rollbacks(up)
     yield from _versions(there)
-    yield from _leases(there)
+    if len(nodes) > 1:  # a single node cannot be replaced as leader
+        yield from _leases(there)
     yield from _clocks(there)
     yield from _cluster_time(up)
     yield from _doors(there)
@@ -410,24 +411,21 @@ def _leases(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             "leases", f"raft.election_timeout_ms differs: {by_value(timeouts)}. A disconnected leader with a longer timeout "
             "may serve stale reads. Stop all nodes and set the same value on each",
         )  # fmt: skip
-    for node in there:
-        source = node.info.get("host_clock_source")
-        if node.info.get("host_clock_may_stop") != "1":
-            continue
+    guests = [node for node in there if node.info.get("host_clock_may_stop") == "1"]
+    for node in guests:
         if node.config.get("raft.reads") == "lease":
             yield warning(
                 "leases",
-                f"{node.id}: its clock (source: {source}) stops while the hypervisor pauses the machine, and the node may "
-                'serve stale reads afterwards. Set raft.reads = "auto", unless this machine is never suspended, '
-                "snapshotted or migrated while it runs",
+                f"{node.id}: it uses a lease, but may run on a virtual machine. If a hypervisor pauses the machine, "
+                'the node may serve stale reads afterwards. Set raft.reads = "auto", unless this machine is never '
+                "suspended, snapshotted or migrated while it runs",
             )
-        elif node.config.get("raft.reads") == "auto":
-            yield fine(
-                "leases",
-                f"{node.id}: as leader it confirms reads with a majority, which costs a round trip. This "
-                "prevents stale reads, because a hypervisor can pause this machine's clock (clock source: "
-                f"{source}). No action is needed",
-            )
+    if careful := [node.id for node in guests if node.config.get("raft.reads") == "auto"]:
+        yield fine(
+            "leases",
+            f"{', '.join(careful)}: a majority confirms the reads, so that a paused virtual machine returns no "
+            "stale value",
+        )
 
 
 def _clocks(there: Sequence[NodeStatus]) -> Iterator[Finding]:

@@ -10,7 +10,6 @@ index. So a round fails after a timeout, which does not run while a slow link is
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from math import inf
@@ -19,8 +18,6 @@ from typing import TypeAlias
 from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import ReadGrant
 from ironkv.system import clock
-
-log = logging.getLogger(__name__)
 
 Reader: TypeAlias = Callable[[bool], None]
 """Called at the end of a round: with True if the state is current, with False if that is not known."""
@@ -40,15 +37,7 @@ def mode_of(setting: str) -> str:
     """Return the read mode for the setting `raft.reads`: "auto" means a lease if the clock cannot stop."""
     if setting != "auto":
         return setting
-    if not clock.may_stop():
-        return "lease"
-    log.info(
-        "each read is confirmed by a majority instead of a lease, which costs a round trip. This prevents "
-        "stale reads, because a hypervisor can pause this machine's clock (clock source: %s). No action is "
-        "needed. See raft.reads",
-        clock.source(),
-    )
-    return "read_index"
+    return "read_index" if clock.may_stop() else "lease"
 
 
 class ReadIndexQueue:

@@ -47,10 +47,9 @@ class Relay(Frontend, LinkOwner):
         self._source = source
         trusts_clock = not clock.may_stop()
         if not trusts_clock:
-            log.warning(
-                "a hypervisor can pause this machine's clock (clock source: %s). So each request that the "
-                "proxy relays to Redis needs an extra round trip to the leader. No action is needed",
-                clock.source(),
+            log.info(
+                "this may be a virtual machine, whose clock a hypervisor can pause. So each request that the "
+                "proxy relays to Redis needs an extra round trip to the leader. No action is needed"
             )
         self._route = Route(trusts_clock=trusts_clock)
         links = LinkQueues(source.network, lambda: proxy.now)
