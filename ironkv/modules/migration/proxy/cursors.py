@@ -12,6 +12,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from ironkv.proxy.client.connection_state import OpenTransaction
+from ironkv.proxy.replies import ARRAY
+from ironkv.resp.spans import items_of
 from ironkv.state.commands.arguments import FOREIGN_CURSORS
 from ironkv.state.commands.table import TABLE, Args
 from ironkv.state.commands.traits import OwnTrait
@@ -26,7 +29,25 @@ def is_scan(args: Args) -> bool:
     return args[0].upper() in _NAMES
 
 
-def with_foreign_cursor(wire: bytes) -> bytes:
+def returns_cursors(args: Args, transaction: OpenTransaction | None) -> bool:
+    """Return whether a request is a scan, or the EXEC of a transaction that has one."""
+    if transaction is None:
+        return is_scan(args)
+    return args[0].upper() == b"EXEC" and any(map(is_scan, transaction.requests))
+
+
+def with_foreign_cursors(wire: bytes, transaction: OpenTransaction | None) -> bytes:
+    """Return the source's reply to a request that `returns_cursors`, with these cursors marked."""
+    if transaction is None:
+        return _with_foreign_cursor(wire)
+    if wire[0] != ARRAY or not (items := items_of(wire)):
+        return wire
+    pairs = zip(transaction.requests, items, strict=False)
+    marked = (_with_foreign_cursor(item) if is_scan(args) else item for args, item in pairs)
+    return b"*%d\r\n%b" % (len(items), b"".join(marked))
+
+
+def _with_foreign_cursor(wire: bytes) -> bytes:
     """Return the source's reply to a scan with its cursor marked. An error or the cursor 0 stays as it is."""
     found = _unfinished(wire)
     if found is None:

@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Final
 
 from ironkv.modules.migration.proxy.channels import SourceChannels, is_confirmation
-from ironkv.modules.migration.proxy.cursors import is_scan, with_foreign_cursor
+from ironkv.modules.migration.proxy.cursors import is_scan, returns_cursors, with_foreign_cursors
 from ironkv.modules.migration.proxy.seen_scripts import SeenScripts
 from ironkv.modules.migration.proxy.sliced_wait import SlicedWait
 from ironkv.proxy import replies
@@ -191,8 +191,8 @@ class RelayLink(LinkOwner):
             self.owed = 0
         else:
             wire = self._queue.own_reply or wire
-            if is_scan(self._queue.requests[0]):
-                wire = with_foreign_cursor(wire)
+            if returns_cursors(self._queue.requests[0], self._state.transaction):
+                wire = with_foreign_cursors(wire, self._state.transaction)
             self._observe(wire)
             if self._state.wants_reply():
                 self._socket.write(wire)
@@ -207,7 +207,7 @@ class RelayLink(LinkOwner):
         state = self._state
         if not self.owed or self._alone is not None or self.channels or state.reply_mode != b"ON":
             return False
-        if is_scan(self._queue.requests[0]):
+        if returns_cursors(self._queue.requests[0], state.transaction):
             return False
         return state.transaction is None or not state.transaction.changes_connection
 

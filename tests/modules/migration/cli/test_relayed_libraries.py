@@ -104,19 +104,28 @@ def test_scans_and_known_scripts_outlast_the_switch(relayed: Setup) -> None:
         client.hset("hash", mapping=elements)
         client.zadd("zset", elements)
 
+        def scan_in_transactions():
+            cursor = None
+            while cursor != 0:
+                _, (cursor, members) = (
+                    client.pipeline().scard("set").sscan("set", cursor or 0, count=50).execute()
+                )
+                yield from members
+
         def scans() -> Iterator[Iterator[object]]:
+            yield scan_in_transactions()
             yield client.scan_iter("element *", count=50)
             yield client.sscan_iter("set", count=50)
             yield client.hscan_iter("hash", count=50)
             yield client.zscan_iter("zset", count=50)
 
-        assert [len({*scan}) for scan in scans()] == 4 * [1_000], "the source takes the marked cursors"
+        assert [len({*scan}) for scan in scans()] == 5 * [1_000], "the source takes the marked cursors"
         begun = [({*islice(scan, 400)}, scan) for scan in scans()]
         assert client.register_script(text)(client=client.pipeline()).execute() == [1]
         assert client.script_exists(digest) == [True]
         succeeded(migrate(relayed.cluster, "--finish"))
         client.set("moved", 1)
-        assert [len({*first, *rest}) for first, rest in begun] == 4 * [1_000]
+        assert [len({*first, *rest}) for first, rest in begun] == 5 * [1_000]
         assert client.evalsha(digest, 0) == 1
 
 
