@@ -23,7 +23,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from isal.isal_zlib import crc32
 
-from ironkv.errors import DamagedEntry, FatalError
+from ironkv.errors import DamagedEntry, FatalError, TooNew, check_format
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.advice import GUIDE, KEEP_DIRECTORY
@@ -86,16 +86,11 @@ def decode_entry(index: int, record: bytes) -> Entry:
     """
     version, kind, term = _ENTRY.unpack_from(record, _CRC.size)
     if version != ENTRY_FORMAT:
-        raise FatalError(
-            f"journal entry {index} has format {version}, this ironkv reads {ENTRY_FORMAT}: run the version "
-            "of IronKV that wrote this data directory"
-        )
+        check_format(f"journal entry {index}", version, ENTRY_FORMAT)
     try:
         return Entry(index, term, EntryKind(kind), record[_HEAD:])
     except ValueError:
-        raise FatalError(
-            f"journal entry {index} is of kind {kind}, which this ironkv does not know: upgrade this node"
-        ) from None
+        raise TooNew(f"journal entry {index} is of the unknown kind {kind}") from None
 
 
 def crc_of(record: Buffer) -> int:
@@ -165,11 +160,8 @@ def decode_hard(record: bytes) -> Hard:
         )
     if HARD_FORMAT < body[0] < HARD_WITH_WAL:
         raise TooOld(f"the journal has format {body[0]}")
-    if body[0] not in (HARD_FORMAT, HARD_WITH_WAL):
-        raise FatalError(
-            f"the journal has format {body[0]}, this ironkv reads {HARD_FORMAT}: run the version of IronKV "
-            "that wrote this data directory"
-        )
+    if body[0] != HARD_FORMAT:
+        check_format("the journal", body[0], HARD_WITH_WAL)
     _, term, commit, flags = _HARD.unpack_from(body)
     return Hard(term, _name(body[_HARD.size :]), commit, bool(flags & _RECOVERING))
 
@@ -218,11 +210,7 @@ def decode_base(record: bytes) -> Base:
             f"verified. See {GUIDE}"
         )
     version, *base = _BASE.unpack(body)
-    if version != BASE_FORMAT:
-        raise FatalError(
-            f"the journal begins with format {version}, this ironkv reads {BASE_FORMAT}: run the version of "
-            "IronKV that wrote this data directory"
-        )
+    check_format("the journal's record of its first entry", version, BASE_FORMAT)
     return Base(*base)
 
 
@@ -241,9 +229,5 @@ def decode_wal(record: bytes) -> tuple[int, int]:
             f"See {GUIDE}"
         )
     version, identity, number = _WAL.unpack(body)
-    if version != WAL_FORMAT:
-        raise FatalError(
-            f"the journal's write-ahead log has format {version}, this ironkv reads {WAL_FORMAT}: run the "
-            "version of IronKV that wrote this data directory"
-        )
+    check_format("the journal's write-ahead log", version, WAL_FORMAT)
     return identity, number

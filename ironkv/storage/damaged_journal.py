@@ -9,8 +9,7 @@ from pathlib import Path
 
 import lmdb
 
-from ironkv.errors import FatalError
-from ironkv.state.tables.feature_level import TooOld
+from ironkv.errors import FatalError, OtherVersion
 from ironkv.storage import codec
 from ironkv.storage.integrity_check import DATA, damage_of_metas
 from ironkv.storage.journal import BASE_KEY, HARD_KEY, Journal
@@ -38,7 +37,7 @@ class DamagedJournal(Journal):
     def _read_hard(self) -> None:
         try:
             super()._read_hard()
-        except TooOld:
+        except OtherVersion:
             raise
         except FatalError as fault:  # the write-ahead log cannot be used, but the entries in LMDB can
             self.loss = str(fault)

@@ -19,7 +19,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
-from ironkv.errors import FatalError
+from ironkv.errors import FatalError, check_format
 from ironkv.raft.configuration import ALONE, Configuration, addresses_of
 from ironkv.storage.advice import GUIDE
 from ironkv.storage.disk_space import NETWORK, filesystem
@@ -147,15 +147,6 @@ class DataDirectory:
     def close(self) -> None:
         """Unlock the directory for other processes."""
         release(self._locks)
-
-
-def check_format(file: Path, found: object, supported: int) -> None:
-    """Raise FatalError unless the format version that was `found` in a file is the supported one."""
-    if found != supported:
-        raise FatalError(
-            f"{file} has format {found!r}, but this version of IronKV reads format {supported}: "
-            "use the version that wrote this directory"
-        )
 
 
 def _damaged_identity(file: Path, reason: Exception | str) -> FatalError:

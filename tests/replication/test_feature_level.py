@@ -120,7 +120,7 @@ def test_node_downgraded_below_the_feature_level_stops(make_cluster: Maker) -> N
     cluster.crash("node3")
     cluster.levels["node3"] = OLD
     with pytest.raises(
-        FatalError, match=f"uses feature level {NEW}, this version of IronKV supports {OLD}: upgrade"
+        FatalError, match=f"uses feature level {NEW}, but this version supports {OLD}. A newer version"
     ):
         cluster.boot("node3").advance(1_000)
 

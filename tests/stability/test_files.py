@@ -74,7 +74,7 @@ def test_node_and_tools_refuse_a_directory_of_another_format(tmp_path: Path) -> 
 
 
 def test_backup_of_another_format_is_refused() -> None:
-    with pytest.raises(FatalError, match="use the version that wrote the backup"):
+    with pytest.raises(FatalError, match="A newer version of IronKV has written"):
         backup_file.Reader(io.BytesIO(b"IRONKV BACKUP 2\n"), "monday.backup")
 
 

@@ -366,5 +366,5 @@ def test_nodes_with_equal_records_move_them_at_different_times(tmp_path: Path) -
 
 
 def test_a_journal_with_the_log_of_an_unsupported_version_is_refused() -> None:
-    with pytest.raises(FatalError, match=r"has format 3.*Use version 0\.10\.0"):
+    with pytest.raises(FatalError, match=r"has format 3.*version 0\.4\.0"):
         codec.decode_hard(codec.encode_hard(codec.Hard(1, "n1"), 3))

@@ -27,16 +27,14 @@ from ironkv.cli.offline.data_source import DataSource, silent
 from ironkv.cli.offline.log_listing import lines_of
 from ironkv.cli.offline.one_key import NeedsAllKeys, apply_to_key
 from ironkv.cli.output import Report, note, utc_time, warn
-from ironkv.errors import FatalError
+from ironkv.errors import FatalError, OtherVersion, check_format
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.advice import after_damage
 from ironkv.storage.directory import (
     FORMAT,
     REFETCH_FILE,
-    check_format,
     first_of,
     locked,
     refuse_if_moved,
@@ -361,7 +359,7 @@ class OfflineNode(DataSource):
                     machine.apply(entry)
                 else:
                     apply_to_key(machine, entry, key)
-            except TooOld:
+            except OtherVersion:
                 raise
             except (FatalError, MemoryError) as error:
                 machine.keyspace.close()

@@ -27,11 +27,10 @@ from ironkv.cli.failure import Refused
 from ironkv.cli.offline.data_dir import CannotApply, OfflineNode
 from ironkv.cli.offline.data_source import silent
 from ironkv.cli.output import Report, warn
-from ironkv.errors import DamagedEntry, FatalError
+from ironkv.errors import DamagedEntry, FatalError, OtherVersion
 from ironkv.raft.messages import Entry
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.slot_ranges import format_slots
-from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.damaged_journal import DamagedJournal
 from ironkv.storage.integrity_check import DATA, check_files
 from ironkv.storage.journal import JOURNAL_TABLES, Journal
@@ -71,7 +70,7 @@ class SalvagedNode(OfflineNode):
         """Open the journal. If that fails, substitute an empty one, so that the snapshot can be saved."""
         try:
             return DamagedJournal(self.path / "journal", self._readable("journal", JOURNAL_TABLES, opened))
-        except TooOld:
+        except OtherVersion:
             raise
         except (FatalError, lmdb.Error) as failure:
             self._journal_failure = str(failure)
@@ -84,6 +83,8 @@ class SalvagedNode(OfflineNode):
         try:
             path = self._readable("snapshots", SNAPSHOT_TABLES, opened)
             return SnapshotStore(path, readonly=True, accept_loss=True)
+        except OtherVersion:
+            raise
         except (FatalError, lmdb.Error) as failure:
             self._snapshots_failure = str(failure)
             return None

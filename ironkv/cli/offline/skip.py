@@ -32,11 +32,10 @@ from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.log_listing import commands_in
-from ironkv.errors import FatalError
+from ironkv.errors import FatalError, OtherVersion
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import Deferred
-from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.advice import is_single_server
 from ironkv.storage.codec import checksum_of
 from ironkv.storage.skips import SKIPPED, Skip, read_skips, record_skip
@@ -279,8 +278,8 @@ def _replay(directory: Path, examined: int, applying: _Position, sender: Connect
                     break
                 machine.apply(entry)
                 applying.index = 0  # do not blame this entry if the next one cannot be read
-    except TooOld as refusal:
-        applying.index = 0  # no entry is to blame, and an older version can apply them all
+    except OtherVersion as refusal:
+        applying.index = 0  # no entry is to blame, and another version can apply them all
         sender.send(str(refusal))
     except Exception as error:
         sender.send(str(error) or repr(error))

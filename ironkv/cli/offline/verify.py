@@ -24,7 +24,8 @@ from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.offline.data_source import DataSource, open_backup
 from ironkv.cli.offline.skip import skipped_checksum
 from ironkv.cli.output import Report, as_json, counted, out, styled
-from ironkv.errors import FatalError
+from ironkv.errors import FatalError, TooNew
+from ironkv.modules.registry import UnknownData
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.skips import read_skips
@@ -37,7 +38,7 @@ examples:
 
 The nodes must be stopped. The tool reads every record and changes nothing. It compares each pair of
 directories up to the last log entry that both know to be committed, and reports the first entry that
-differs. The exit status is 1 if the tool finds damage or a difference, if the data is too old for this
+differs. The exit status is 1 if the tool finds damage or a difference, if the data needs another
 version, or if a directory is too far behind to be compared."""
 
 
@@ -49,7 +50,9 @@ class Findings:
     problems: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     is_too_old: bool = False
-    """Whether the only problem is that this version of IronKV no longer reads the data."""
+    """Whether the only problem is a log that only an older version of IronKV replays."""
+    is_too_new: bool = False
+    """Whether the first problem is that a newer version has written the data."""
     cluster: str = ""
     node: str = ""
     """Id of the node; empty for a backup."""
@@ -61,6 +64,13 @@ class Findings:
     checked_snapshots: int = 0
     digests: dict[int, str] = field(default_factory=dict)
     """Hexadecimal digest of each state that was rebuilt, by the index of the last applied entry."""
+
+    def add_fault(self, fault: FatalError) -> None:
+        """Record the error as a problem, and note whether another version is its reason."""
+        if not self.problems:
+            self.is_too_old = isinstance(fault, TooOld)
+            self.is_too_new = any(isinstance(each, TooNew | UnknownData) for each in (fault, fault.__cause__))
+        self.problems.append(str(fault))
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -104,6 +114,8 @@ def _print(found: Sequence[Findings], differences: Sequence[str], behind: Sequen
         verdict = ("DAMAGED", "red") if each.problems else ("ok", "green")
         if each.is_too_old:
             verdict = ("TOO OLD", "yellow")
+        elif each.is_too_new:
+            verdict = ("TOO NEW", "yellow")
         entries = counted(each.checked_entries, "entry", "entries")
         of = f"  node {each.node}, cluster {each.cluster}, {entries}, "
         snapshots = counted(each.checked_snapshots, "snapshot")
@@ -156,8 +168,7 @@ def check(
     try:
         source = _open(directory, key_files)
     except FatalError as fault:
-        found.is_too_old = isinstance(fault, TooOld)
-        found.problems.append(str(fault))
+        found.add_fault(fault)
         return found
     with source:
         found.cluster = str(source.identity.get("cluster"))
@@ -196,8 +207,7 @@ def _check_states(source: DataSource, found: Findings, report: Report, compared_
             add_digests(earlier)
         add_digests(indexes - earlier)
     except FatalError as fault:
-        found.is_too_old = isinstance(fault, TooOld) and not found.problems
-        found.problems.append(str(fault))
+        found.add_fault(fault)
     if not found.problems:
         found.digest = found.digests[source.committed]
 
@@ -230,7 +240,7 @@ def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:
             term = entry.term
             report(f"journal of {found.node}", found.checked_entries / count)
     except FatalError as fault:
-        found.problems.append(str(fault))
+        found.add_fault(fault)
     if journal.hard is None:
         found.notes.append("no term or vote is recorded: the node never took part in a cluster")
     elif journal.hard.recovering:
@@ -259,18 +269,14 @@ def _check_older_snapshots(node: OfflineNode, found: Findings, report: Report) -
             for done in node.snapshots.verify_decoded(manifest):
                 report(f"snapshot {manifest.index} of {found.node}", done)
             found.checked_snapshots += 1
-        except TooOld:  # the node needs only its newest snapshot, and this one is not corrupt
-            found.notes.append(
-                f"snapshot {manifest.index} is not verified: only an older version can read it"
-            )
         except FatalError as fault:
-            found.problems.append(str(fault))
+            found.add_fault(fault)
     if node.snapshots is not None:
         above = node.manifests[-1].index if node.manifests else -1
         try:
             left = sum(1 for index in node.snapshots.image_indexes() if index > above)
         except FatalError as fault:
-            found.problems.append(str(fault))
+            found.add_fault(fault)
             return
         if left:
             found.notes.append(

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
 
 from ironkv import __version__
-from ironkv.errors import CommandError, FatalError, FatalInternalError, InvariantViolation
+from ironkv.errors import CommandError, FatalError, FatalInternalError, InvariantViolation, OtherVersion
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry
 from ironkv.replication.disk.disk_monitor import UNPACED, DiskMonitor
@@ -36,7 +36,6 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.observers import Cause
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.advice import how_to_skip
 from ironkv.storage.directory import DataDirectory, replacing
 from ironkv.storage.disk_space import DiskSpace
@@ -176,7 +175,7 @@ class Persistence:
 
     def cannot_apply(self, entry: Entry, fault: Exception) -> FatalError:
         """Return the fatal error for an entry whose application has raised `fault`, with advice."""
-        if isinstance(fault, TooOld):  # skipping the entry would lose acknowledged writes
+        if isinstance(fault, OtherVersion):  # skipping the entry would lose acknowledged writes
             return FatalError(f"entry {entry.index} cannot be applied: {fault}")
         advice = how_to_skip(self.directory.path)
         if isinstance(fault, FatalInternalError) or not isinstance(fault, FatalError):

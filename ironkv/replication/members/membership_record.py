@@ -18,7 +18,7 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from ironkv.storage.directory import check_format
+from ironkv.errors import check_format
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings

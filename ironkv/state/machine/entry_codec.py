@@ -26,7 +26,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
 
-from ironkv.errors import FatalError
+from ironkv.errors import FatalError, TooNew
 from ironkv.message_pack import FIRST_BYTES, Packed, UnpackError, pack_into, unpack, unpack_trusted
 
 VERSION: Final = 1
@@ -72,4 +72,4 @@ def decode_all(data: bytes) -> tuple[int, list[Item], list[Any]]:
         return stamp_ms, items, more
     if version == WITH_RECEIPTS and len(more) == 1:
         return stamp_ms, items, more[0]
-    raise FatalError(f"an entry has batch format {version}, this ironkv reads 1 and 2: upgrade this node")
+    raise TooNew(f"an entry has batch format {version}, but this version reads 1 and 2")

@@ -42,9 +42,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, Final, Protocol
 
-from ironkv.errors import FatalError, FatalInternalError, IronKVError
+from ironkv.errors import FatalError, FatalInternalError, IronKVError, TooNew
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.tables.feature_level import TooOld
 from ironkv.storage.io_thread import Done, fatal_error_for
 from ironkv.storage.snapshots.store import (
     KEY,
@@ -551,7 +550,7 @@ class SnapshotReceiver:
                 if self._env.monotonic_ms() >= until:
                     self._env.run_later(0.0, lambda: self._in_slices(manifest, steps, done, failed))
                     return
-        except TooOld as refusal:
+        except TooNew as refusal:
             log.error("snapshot %d from %s was rejected: %s", manifest.index, self._from, refusal)
             failed()
         except FatalError as damage:  # the corruption is in the sender's data, not on this node's disk

@@ -12,6 +12,7 @@ a digest of the data.
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -29,7 +30,7 @@ from isal.isal_zlib import crc32
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import Client, InvalidReply, Reply
 from ironkv.admin.client.snapshot_wait import SnapshotWait
-from ironkv.errors import FatalError
+from ironkv.errors import FatalError, check_format
 from ironkv.message_pack import UnpackError, pack, unpack
 from ironkv.modules.shards.state.sharding import SHARDING, Sharding
 from ironkv.state.keyspace.keyspace import Keyspace
@@ -42,6 +43,7 @@ from ironkv.storage.snapshots.store import (
     Record,
     SlotGroup,
     SnapshotStore,
+    check_level,
     check_whole,
     loading,
     open_record,
@@ -113,11 +115,8 @@ class Reader:
         self._file = stream
         self._sum = sha256()
         first_line = stream.read(len(MAGIC))
-        if first_line != MAGIC and first_line.startswith(b"IRONKV BACKUP "):
-            raise FatalError(
-                f"{name} has a backup format that this version of IronKV does not know, or is corrupt: use "
-                "the version that wrote the backup"
-            )
+        if match := re.match(rb"IRONKV BACKUP (\d+)", first_line):
+            check_format(name, int(match[1]), 1)
         if first_line != MAGIC:
             raise FatalError(f"{name} is not an IronKV backup: name a file that `ironkv backup` has written")
         self.offset = len(MAGIC)
@@ -279,10 +278,16 @@ def load_in_parts(reader: Reader) -> Iterator[Keyspace]:
     manifest = reader.header.manifest
     digests: dict[SlotGroup, bytes] = {}
     keys = 0
-    for images, is_last in _parts(reader):
+    path = Path(reader.name)
+    parts = _parts(reader)
+    for images, is_last in parts:
         with closing(Keyspace()) as keyspace:
-            for _ in loading(Path(reader.name), manifest, images, keyspace, digests, is_partial=not is_last):
-                pass
+            try:
+                for _ in loading(path, manifest, images, keyspace, digests, is_partial=not is_last):
+                    pass
+            except FatalError:
+                check_level(path, (image for later, _ in parts for image in later))
+                raise
             keys += sum(map(len, keyspace.used()))
             yield keyspace
     _check_count(reader, keys)

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import copy
 import os
+import re
 import secrets
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -30,7 +31,7 @@ import msgspec
 import zstandard
 from isal.isal_zlib import crc32
 
-from ironkv.errors import FatalError
+from ironkv.errors import FatalError, check_format
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.modules.archive.store import backup_file, encryption
 from ironkv.modules.archive.store.bucket import Bucket, BucketError, Missing, Unavailable
@@ -57,6 +58,12 @@ MAGIC: Final = b"IRONKV ARCHIVE %d\n" % FORMAT
 OBJECT_BYTES: Final = 8 << 20
 """Size of a snapshot's parts, and about the maximum of a segment. One entry may be larger."""
 _HEAD: Final = Struct(">II")
+
+
+class _Versioned(msgspec.Struct):
+    """The part of archive.json that every format has."""
+
+    format: int
 
 
 class Description(msgspec.Struct):
@@ -188,19 +195,17 @@ class Archive:
         return Ancestry(self.cluster_id, self.origins)
 
     def read_description(self) -> Description | None:
-        """Return what archive.json holds now; None if it is missing or damaged."""
+        """Return what archive.json holds now; None if it is missing or damaged. Raises TooNew."""
         with suppress(Missing, Mismatch, ValueError):
-            return msgspec.json.decode(self.bucket.get(DESCRIPTION), type=Description)
+            content = self.bucket.get(DESCRIPTION)
+            # Another format may have other fields, and an uploader replaces a file that it takes for damaged.
+            check_format(self.bucket.url, msgspec.json.decode(content, type=_Versioned).format, FORMAT)
+            return msgspec.json.decode(content, type=Description)
         return None
 
     def catalog(self) -> Catalog:
         """List the objects."""
         description = self.read_description()
-        if description is not None and description.format != FORMAT:
-            raise FatalError(
-                f"{self.bucket.url} has archive format {description.format}, but this version of IronKV "
-                f"reads only format {FORMAT}: use the version that wrote the archive"
-            )
         self.description = description
         self.cluster_id = self.cluster_id or (description.cluster_id if description else "")
         if description is not None and description.origins:
@@ -372,6 +377,8 @@ class Archive:
     def _frames(self, name: str) -> list[Frame]:
         data = memoryview(self.bucket.get(name))
         where = self.bucket.where(name)
+        if match := re.match(rb"IRONKV ARCHIVE (\d+)\n", data):
+            check_format(where, int(match[1]), FORMAT)
         if data[: len(MAGIC)] != MAGIC:
             raise _unusable(f"{where} is corrupt, or is not an object of an IronKV archive")
         frames: list[Frame] = []
