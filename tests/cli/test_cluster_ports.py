@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -42,6 +43,8 @@ def options(**given: int) -> tuple[int | None, int | None, int | None]:
         (ANOTHER_CLUSTER, {"proxy_port": 6390}, (7100, 6390, 6391)),
         (ANOTHER_CLUSTER, {"port": 7500}, (7500, 8500, 8501)),
         ([7379, 7381], {"port": 6379}, (6379, 7380, 7382)),
+        ([], {"port": 6379, "proxy_port": 6378}, (6379, 6378, 6385)),
+        ([6385], {"port": 6379, "proxy_port": 6378}, (6379, 6378, 6386)),
         ([], {"proxy_port": 7005}, (7100, 7005, 7006)),
         ([], {"fail_fast_port": 0}, (7000, 6379, 0)),
         ([], {"port": 7001, "proxy_port": 6379, "fail_fast_port": 6400}, (7001, 6379, 6400)),
@@ -61,7 +64,7 @@ def test_one_option_makes_way_for_another_server(
         (REDIS, {}, "port 6379, which the proxy needs, is taken by a server: .* --proxy-port"),
         ([6380], {}, "port 6380, which the proxy needs, is taken by a server: .* --fail-fast-port"),
         ([], {"port": 7000, "proxy_port": 7002}, "nodes need 7000 to 7005: .* --proxy-port"),
-        ([], {"port": 7000, "proxy_port": 6999}, "nodes need 7000 to 7005: .* --fail-fast-port"),
+        ([], {"port": 7000, "proxy_port": 6999, "fail_fast_port": 7000}, "nodes need .* --fail-fast-port"),
         ([], {"proxy_port": 0, "fail_fast_port": 6380}, "needs a proxy"),
     ],
 )
@@ -71,6 +74,20 @@ def test_the_proxy_never_moves_from_an_expected_port(
     take(monkeypatch, taken)
     with pytest.raises(Refused, match=message):
         choose_ports(3, *options(**given))
+
+
+@pytest.mark.lint
+def test_no_example_takes_the_port_of_django(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`--port 7000` would give the proxy port 8000, and `manage.py runserver` could not start."""
+    take(monkeypatch, [])
+    root = Path(__file__).resolve().parents[2]
+    files = [root / "README.md", *root.glob("docs/**/*.md"), *root.glob("ironkv/cli/**/*.py")]
+    examples = [line for file in files for line in re.findall(r"cluster start -[^`#\n]*", file.read_text())]
+    assert any("--port" in example for example in examples)
+    for example in examples:
+        found = re.findall(r"--([a-z-]*port)[ =](\d+)", example.replace(" -p ", " --port "))
+        nodes, *of_proxy = choose_ports(3, *options(**{n.replace("-", "_"): int(port) for n, port in found}))
+        assert 8000 not in [*nodes, *of_proxy], example
 
 
 def test_nothing_is_written_if_redis_has_the_port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

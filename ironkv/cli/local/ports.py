@@ -54,6 +54,8 @@ def choose_ports(
             proxy = free_port(first, PROXY_ABOVE, [*nodes, fail_fast or 0], "the proxy")
             if fail_fast is None:
                 fail_fast = free_port(proxy, 1, nodes, "the proxy")
+        elif fail_fast is None and proxy and proxy + 1 == first:  # the proxy is directly below the nodes
+            fail_fast = free_port(proxy, 1, [proxy, *nodes], "the proxy")
     if proxy is None:
         proxy = PROXY_PORT
     if fail_fast is None:

@@ -95,7 +95,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--fail-fast-port", type=arguments.integer(0, 65535), metavar="PORT",
         help="second port of the proxy, for web processes, also at later starts: in an outage, requests get "
         "CLUSTERDOWN there instead of waiting; 0 removes the port (default for a new cluster: the proxy's "
-        "port plus 1)",
+        "port plus 1, or the next free port if a node has that one)",
     )  # fmt: skip
     starting.add_argument(
         "--forward", action="store_true",
