@@ -10,8 +10,8 @@ from typing import Final
 
 from bench.machine import ROOT
 
-PREVIOUS_COMMIT: Final = "f8c094e5342d7191c29a832613555ab2b36ee184"
-"""Commit of the previous minor version, which `tests/upgrade/__init__.py` names."""
+PREVIOUS_COMMIT: Final = "c1819177d3743a79208282732fdfc0b345cfdf26"
+"""Commit of the previous version, which `tests/upgrade/__init__.py` names."""
 
 
 def extract(commit: str, directory: Path) -> bool:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from ironkv import __version__
+from ironkv.admin.diagnosis import version_checks
 from ironkv.state.tables.feature_level import LEVEL, OLDEST_PEER
 from ironkv.version import find_commit
 from tests.programs import GIT
@@ -78,3 +79,7 @@ def test_changelog_says_whether_the_feature_level_rises() -> None:
 
 def test_a_hold_keeps_the_level_of_the_previous_version() -> None:
     assert OLDEST_PEER == PREVIOUS_LEVEL
+
+
+def test_the_doctor_accepts_the_version_that_the_upgrades_are_tested_with() -> None:
+    assert version_checks.PREVIOUS_VERSION == PREVIOUS_VERSION

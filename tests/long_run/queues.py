@@ -53,8 +53,6 @@ class QueueLibrary(NamedTuple):
     keeps_completed: bool = False
     is_slow: bool = False
     """Whether the workers may need more than the run for a backlog, because a job takes many round trips."""
-    subscribes: bool = False
-    """Whether the workers have a Pub/Sub subscription."""
 
 
 EXPIRED_LOCK: Final = ("Missing lock for job", "could not renew lock for job")
@@ -65,10 +63,10 @@ LIBRARIES: Final = (
     QueueLibrary(
         "BullMQ", "bullmq_jobs.cjs", workers=1, in_hand=1, repeats_after=EXPIRED_LOCK, keeps_completed=True
     ),
-    QueueLibrary("RQ", "rq_jobs.py", workers=8, in_hand=1, drops_jobs=True, is_slow=True, subscribes=True),
+    QueueLibrary("RQ", "rq_jobs.py", workers=8, in_hand=1, drops_jobs=True, is_slow=True),
     QueueLibrary(
         "Celery", "celery_jobs.py", workers=4, in_hand=2, repeats_after=LOST_SUBSCRIPTION, drops_jobs=True,
-        reserves_s=VISIBILITY_TIMEOUT_S, is_slow=True, subscribes=True,
+        reserves_s=VISIBILITY_TIMEOUT_S, is_slow=True,
     ),
     QueueLibrary("the stream", "stream_jobs.py", workers=1, in_hand=100),
 )  # fmt: skip
@@ -236,10 +234,6 @@ class JobQueue:
                         self._trim(producer)
                 self.has_drained = True
                 self._trickle(producer, over)
-
-    @property
-    def subscribes(self) -> bool:
-        return self._library.subscribes
 
     def has_done(self, count: int) -> bool:
         return self.ledger.done >= count

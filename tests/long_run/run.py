@@ -235,7 +235,7 @@ class OrdinaryRun(UpgradedRun):
         workload = self._workload
         self._start_previous_version(memory_mb_for(self._options))
         self.deployment.start_sidecar()
-        self._change_versions(workload.without_subscribers)
+        self._change_versions(workload.light)
         with self._recorder.strict(), self._checking_replies(), workload.full(60 * self._options.minutes):
             self._live_through_a_month()
         self._stage("the ordinary month ends")

@@ -115,10 +115,6 @@ class Workload:
         """Run the web application, and queues whose workers keep up."""
         return self._running_steadily(self._queues)
 
-    def without_subscribers(self) -> AbstractContextManager[None]:
-        """Run the same, except for the queues that must be stopped in an upgrade from 0.10.0 or older."""
-        return self._running_steadily([queue for queue in self._queues if not queue.subscribes])
-
     def full(self, duration_s: float) -> AbstractContextManager[None]:
         """Run all applications. The backlogs of the queues should drain in this time."""
         tasks = {part.name: part.run for part in (*self._parts, *self._crowds, *self._caches)}

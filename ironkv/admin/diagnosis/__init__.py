@@ -13,6 +13,7 @@ its findings, so they always agree. The callers query the nodes: this package do
     credential_checks  certificates and secrets
     connection_checks  failed DNS lookups, and failed connections between shards
     proxy_checks       proxies
+    version_checks     nodes and proxies that are too old for this version
     cpu_checks         the CPU use of nodes and proxies
     host_checks        the nodes' machines
 """

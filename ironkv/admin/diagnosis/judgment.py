@@ -18,6 +18,7 @@ from ironkv.admin.diagnosis import (
     node_checks,
     proxy_checks,
     setting_checks,
+    version_checks,
 )
 from ironkv.admin.diagnosis.findings import CPU, Finding, Level, fine, trouble
 from ironkv.admin.diagnosis.health_checks import AllShards, HealthChecks
@@ -40,7 +41,7 @@ CHECKS: Final[list[HealthChecks]] = [
         ],
         of_loaded_nodes=[cpu_checks.judge, node_checks.judge_flushes],
         across_shards=[setting_checks.judge_shards, connection_checks.judge_shards],
-        of_whole_cluster=[proxy_checks.judge, cpu_checks.judge_proxies],
+        of_whole_cluster=[proxy_checks.judge, cpu_checks.judge_proxies, version_checks.judge],
     ),
     *provided(lambda module: module.checks),
 ]

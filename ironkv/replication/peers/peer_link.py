@@ -222,7 +222,8 @@ class PeerLink(asyncio.Protocol):
             )
         if hello.feature_level < OLDEST_PEER:
             raise wire.WireError(
-                f"it supports only feature level {hello.feature_level}: upgrade it to version 0.10.0 first"
+                f"it supports only feature level {hello.feature_level}, and is too old to run together with "
+                "this version: docs/guides/upgrade.md#upgrade-from-an-older-version"
             )
         if self._is_of_shard(hello):
             self._check_shard()

@@ -745,7 +745,7 @@ def test_a_node_below_the_oldest_feature_level_is_refused(caplog: pytest.LogCapt
             await until(lambda: "only feature level 4" in caplog.text, "the node is refused")
             await reader.read()
             writer.close()
-            assert "upgrade it to version 0.10.0" in caplog.text
+            assert "upgrade-from-an-older-version" in caplog.text
             assert not a.mail
 
     run(test)

@@ -96,7 +96,7 @@ def test_nothing_is_found(shards: AllShards) -> None:
             "move 7 from s1 to s2 waits: the target is too full",
         ),
         (cluster(s3={"mode": "forward"}), Level.TROUBLE, "of s3 has server.on_follower_write = forward"),
-        (cluster(s3={"ironkv_version": "0.10.0"}), Level.WARNING, "0.10.0 on s3"),
+        (cluster(s3={"ironkv_version": "1.1.0"}), Level.WARNING, "1.1.0 on s3"),
         (with_shard(cluster(), 1, slots=((0, 9),)), Level.ADVICE, "s3 has 5,462 slots, and s2 has 10."),
         (cluster(s2={"used_memory": str(3 * GIB)}), Level.WARNING, "3.00 GiB of memory, and s1 only 1.00"),
         (cluster(("node1", "node2", "node1")), Level.ADVICE, "Give node3 of s3 the highest raft.priority"),
