@@ -17,7 +17,7 @@ import traceback
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
 from types import FrameType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 log = logging.getLogger(__name__)
 
@@ -83,28 +83,56 @@ def _plain(name: str) -> str:
     return re.sub(r"[^\w.]", "", name, flags=re.ASCII)[:NAME_MAX]
 
 
+class HarmlessException(NamedTuple):
+    """A kind of exception that reaches the event loop, but ends no more than one connection."""
+
+    matches: Callable[[Exception, dict[str, Any]], bool]
+    """Gets the exception, and the context with which the event loop reports it."""
+    is_logged: bool
+
+
+def _is_failed_socket(error: Exception, context: dict[str, Any]) -> bool:
+    """Recognize a socket that has failed, which any client can cause."""
+    return isinstance(error, OSError) and "transport" in context
+
+
+def _is_malformed_request(error: Exception, context: dict[str, Any]) -> bool:
+    """Recognize what aiohttp lets escape for some malformed requests, such as the target `http://[`."""
+    return any(_frames_of("aiohttp", error))
+
+
+def _is_cancelled_handshake(error: Exception, context: dict[str, Any]) -> bool:
+    """Recognize an attempt to connect that has ended during its TLS handshake.
+
+    If the attempt is cancelled, for example by its timeout after a stall, uvloop closes the socket. If the
+    server's answer has just arrived, uvloop then still tries to send the end of the handshake. The same
+    exception from IronKV's own code is a bug.
+    """
+    is_closed = isinstance(error, RuntimeError) and "the handler is closed" in str(error)
+    return is_closed and not any(_frames_of("ironkv", error))
+
+
+HARMLESS: Final = (
+    HarmlessException(_is_failed_socket, is_logged=True),
+    HarmlessException(_is_malformed_request, is_logged=True),
+    HarmlessException(_is_cancelled_handshake, is_logged=False),
+)
+"""All exceptions that are no internal errors, and so call for no restart."""
+
+
 def report_errors_of_loop(loop: asyncio.AbstractEventLoop, report: Report) -> None:
     """Pass on the exceptions that an event loop would only log: those of callbacks, protocols and tasks."""
 
     def handle(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception")
-        if isinstance(error, Exception) and not _is_caused_by_client(error, context):
+        if not isinstance(error, Exception):
+            loop.default_exception_handler(context)
+        elif (harmless := next((each for each in HARMLESS if each.matches(error, context)), None)) is None:
             report(None, error)
-        else:
+        elif harmless.is_logged:
             loop.default_exception_handler(context)
 
     loop.set_exception_handler(handle)
-
-
-def _is_caused_by_client(error: Exception, context: dict[str, Any]) -> bool:
-    """Return whether a stranger can cause an exception at will, which must not lead to a restart.
-
-    The event loop also reports sockets that have failed. And aiohttp lets the exceptions for some malformed
-    requests escape, such as that for the target `http://[`. Both only close the client's connection.
-    """
-    if isinstance(error, OSError) and "transport" in context:
-        return True
-    return any(_frames_of("aiohttp", error))
 
 
 @contextlib.contextmanager

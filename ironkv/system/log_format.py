@@ -30,16 +30,6 @@ class JsonLines(logging.Formatter):
         return json.dumps(line, ensure_ascii=False)
 
 
-def _is_worth_logging(record: logging.LogRecord) -> bool:
-    """Return False for the traceback that uvloop logs if an attempt to connect ends during the TLS handshake.
-
-    If the attempt is cancelled, for example by its timeout, uvloop closes the socket. If the server's answer
-    has just arrived, uvloop then still tries to send the end of the handshake. Nothing is wrong in that case.
-    """
-    error = record.exc_info[1] if record.exc_info else None
-    return not (str(record.msg).startswith("Fatal error on SSL") and "the handler is closed" in str(error))
-
-
 def begin(level: str, format_: str, file: str = "") -> LogOutput:
     """Set up logging from the settings `log.level`, `log.format` and `log.file`, and return the handler.
 
@@ -58,5 +48,4 @@ def begin(level: str, format_: str, file: str = "") -> LogOutput:
     for handler in handlers:
         handler.setFormatter(JsonLines() if format_ == "json" else logging.Formatter(TEXT))
     logging.basicConfig(level=level.upper(), handlers=handlers)
-    logging.getLogger("asyncio").addFilter(_is_worth_logging)
     return output

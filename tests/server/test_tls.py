@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import random
 import select
 import signal
@@ -26,8 +25,9 @@ import uvloop
 from ironkv.admin.client.connection import encode
 from ironkv.admin.local.processes import Process
 from ironkv.replication.peers import connections
-from ironkv.system import log_format, tls
+from ironkv.system import tls
 from ironkv.system.failures import HANDSHAKES
+from ironkv.system.internal_errors import report_errors_of_loop
 from ironkv.testing import Server, free_ports
 from tests.replication.peers.test_links import TIMEOUT_S, End, run, until
 
@@ -341,13 +341,11 @@ def two() -> tuple[End, End]:
 
 
 @pytest.mark.system
-def test_a_connection_that_is_cancelled_in_its_handshake_logs_no_traceback(
-    authority: Authority, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+def test_a_connection_that_is_cancelled_in_its_handshake_is_no_internal_error(
+    authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A timeout cancels the attempt in the iteration of the event loop in which the server answers."""
-    monkeypatch.setattr(logging.getLogger("asyncio"), "filters", [])
-    monkeypatch.setattr(logging, "basicConfig", lambda **options: None)
-    log_format.begin("info", "text").close()
+    reported: list[Exception] = []
     listener = socket.create_server(("127.0.0.1", 0))
     context = tls.server_context(authority.files("127.0.0.1", clients="no"))
     has_answered = threading.Event()
@@ -375,6 +373,7 @@ def test_a_connection_that_is_cancelled_in_its_handshake_logs_no_traceback(
 
     async def test() -> None:
         loop = asyncio.get_running_loop()
+        report_errors_of_loop(loop, lambda work, error: reported.append(error))
         for protocol, options in ((asyncio.Protocol, {"ssl": client(authority)}), (Timeout, {})):
             attempts.append(
                 loop.create_task(loop.create_connection(protocol, *listener.getsockname(), **options))
@@ -388,6 +387,7 @@ def test_a_connection_that_is_cancelled_in_its_handshake_logs_no_traceback(
         uvloop.run(test())
         server.join()
     assert has_answered.is_set()
+    assert reported == []
     assert "Fatal error" not in caplog.text
 
 
