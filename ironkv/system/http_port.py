@@ -19,8 +19,8 @@ import logging
 import socket
 import ssl
 import traceback
-from collections.abc import Callable
-from typing import Any, Final, cast
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, TypeVar, cast
 
 from aiohttp import StreamReader, web
 from aiohttp.http import HttpProcessingError
@@ -29,6 +29,8 @@ from aiohttp.typedefs import Handler
 from ironkv.system.failures import FailureLog
 from ironkv.system.open_files import HTTP_PORT_LEAVES, strangers_allowed
 from ironkv.system.tls import Port, PortLimits
+
+T = TypeVar("T")
 
 FIRST_S: Final = 10.0
 """Time limit for the first complete request of a connection, in seconds."""
@@ -72,6 +74,8 @@ class _HttpConnection(web.RequestHandler):
         """Whether a request is in progress."""
         self._body: StreamReader | None = None
         """Body of the request that was last answered. aiohttp reads the body to its end."""
+        self.timeouts: set[asyncio.Timeout] = set()
+        """Timeouts of the work that ends with this connection (`wait_while_connected`)."""
 
     def data_received(self, data: bytes) -> None:
         room = self._input_max - self.received
@@ -147,6 +151,9 @@ class _HttpConnection(web.RequestHandler):
     def connection_lost(self, exc: BaseException | None) -> None:
         self.first_request_timer.cancel()
         super().connection_lost(exc)
+        for timeout in self.timeouts:
+            if not timeout.expired():
+                timeout.reschedule(0)
         if self._body is not None:
             self._body.feed_eof()  # aiohttp would wait 10 s for the rest, and keep the request that long
             self._body = None
@@ -159,6 +166,21 @@ class _HttpConnection(web.RequestHandler):
 def allow_body(request: web.Request, size: int) -> None:
     """Let a request have a body of `size` bytes. Call this only if its sender is no stranger."""
     cast(_HttpConnection, request.protocol).allow(size)
+
+
+async def wait_while_connected(request: web.Request, work: Awaitable[T], timeout_s: float) -> T:
+    """Like `asyncio.wait_for`, but also cancel `work` and raise TimeoutError when the client disconnects.
+
+    aiohttp's `handler_cancellation` would cancel every handler. Then nobody would receive the exception of a
+    task that several requests share, and a stranger could cause an internal error by disconnecting.
+    """
+    connection = cast(_HttpConnection, request.protocol)
+    async with asyncio.timeout(0 if connection.transport is None else timeout_s) as timeout:
+        connection.timeouts.add(timeout)
+        try:
+            return await work
+        finally:
+            connection.timeouts.remove(timeout)
 
 
 @web.middleware

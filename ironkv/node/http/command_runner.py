@@ -5,6 +5,10 @@ that only the leader can run the command, the runner sends the command to the le
 console's HTTP token allows every command, and the leader's HTTP port honours that token. With the forwarding
 that followers use for Redis clients, the leader would instead restrict the command to the permissions of the
 default user.
+
+A command ends when its HTTP connection closes, as a client's command ends with its connection. Otherwise a
+BRPOP would outlive its page, and take a job that nobody receives. A follower then closes its own connection
+to the leader's HTTP port, which ends the command there.
 """
 
 from __future__ import annotations
@@ -12,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import base64
 from collections.abc import Mapping
+from concurrent.futures import Future
 from typing import TYPE_CHECKING, Annotated, Final
 
 from aiohttp import web
@@ -23,6 +28,7 @@ from ironkv.node.http import command_line
 from ironkv.node.http.auth import client_address
 from ironkv.node.http.json_api import DatabaseIndex, body_of, json_response
 from ironkv.node.http.replies import Decoded, decode
+from ironkv.system.http_port import wait_while_connected
 
 if TYPE_CHECKING:
     from ironkv.node.http.node_api import AskNode, NodeApi
@@ -31,6 +37,7 @@ if TYPE_CHECKING:
 PATH: Final = "/api/run"
 TIMEOUT_S: Final = 30.0
 """Seconds after which the console gives up a command, such as a blocking one."""
+NO_REPLY: Final = b"-UNKNOWN no reply within %d s: the command may have run\r\n"
 
 
 class Call(Struct):
@@ -51,6 +58,12 @@ class CommandRunner:
 
     async def run(self, call: Call, request: web.Request) -> tuple[Decoded, int]:
         """Return the reply to a command, and the database that is selected afterwards. Raises Busy."""
+        try:
+            return await wait_while_connected(request, self._run_anywhere(call, request), TIMEOUT_S)
+        except TimeoutError:
+            return decode(NO_REPLY % TIMEOUT_S), call.db
+
+    async def _run_anywhere(self, call: Call, request: web.Request) -> tuple[Decoded, int]:
         wire, database = await self._run_here(call, request)
         reply = decode(wire)
         is_for_leader = isinstance(reply.value, ErrorReply) and is_redirect(reply.value)
@@ -68,16 +81,21 @@ class CommandRunner:
             command_line.check(call.words, may_write=self.may_write)
         except command_line.Unsuitable as refused:
             raise web.HTTPForbidden(text=f"{refused}\n") from None
-        wire, _ = await self._run_here(call, request)
+        try:
+            wire, _ = await wait_while_connected(request, self._run_here(call, request), TIMEOUT_S)
+        except TimeoutError:
+            wire = NO_REPLY % TIMEOUT_S
         return json_response({"reply": wire})
 
     async def _run_here(self, call: Call, request: web.Request) -> tuple[bytes, int]:
         client = client_address(request)
-        running = await self._ask(lambda: self._source.run_command(list(call.words), call.db, client))
+        # The future exists before the command begins, so that a cancellation at any moment reaches it.
+        result: Future[tuple[bytes, int]] = Future()
         try:
-            wire, database = await asyncio.wait_for(asyncio.wrap_future(running), TIMEOUT_S)
-        except TimeoutError:
-            return b"-UNKNOWN no reply within %d s: the command may have run\r\n" % TIMEOUT_S, call.db
+            await self._ask(lambda: self._source.run_command(list(call.words), call.db, client, result))
+            wire, database = await asyncio.wrap_future(result)
+        finally:
+            result.cancel()
         return wire or b"-UNKNOWN the node closed the connection: the command may have run\r\n", database
 
     async def _ask_leader(self, call: Call) -> Mapping[str, object] | None:

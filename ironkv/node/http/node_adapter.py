@@ -12,7 +12,7 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from ironkv.errors import ReplyError
+from ironkv.errors import CommandError, ReplyError
 from ironkv.features.audit.audit import result_of
 from ironkv.features.cluster import raft
 from ironkv.node.http import health
@@ -84,18 +84,20 @@ class NodeAdapter:
         self._node.features.facts.gather(future.set_result)
         return future
 
-    def run_command(self, words: list[bytes], database: int, client: str) -> Future[tuple[bytes, int]]:
-        future: Future[tuple[bytes, int]] = Future()
+    def run_command(
+        self, words: list[bytes], database: int, client: str, result: Future[tuple[bytes, int]]
+    ) -> None:
+        if result.cancelled():
+            return
 
         def done(reply: bytes, selected: int) -> None:
             with contextlib.suppress(InvalidStateError):  # the HTTP thread may cancel at any time
-                future.set_result((reply, selected))
+                result.set_result((reply, selected))
 
         end = self._node.run_for_console(words, database, client, done)
-        future.add_done_callback(
+        result.add_done_callback(
             lambda ended: self._loop.call_soon_threadsafe(end) if ended.cancelled() else None
         )
-        return future
 
     def stats(self) -> dict[str, Any]:
         return collect_stats(self._node)
@@ -138,6 +140,7 @@ class NodeAdapter:
 
     def change_members(self, words: list[str], client: str) -> Future[str]:
         future: Future[str] = Future()
+        future.set_running_or_notify_cancel()  # so that the HTTP thread cannot cancel it
         encoded = [word.encode("utf-8", "surrogateescape") for word in words]
 
         def done(reply: object) -> None:
@@ -146,6 +149,8 @@ class NodeAdapter:
             future.set_result(str(reply) if isinstance(reply, ReplyError) else "")
 
         try:
+            if words[0] == "remove":
+                self._check_removal(words[1])
             reply = raft.change_members(self._node.group, encoded)
         except ReplyError as error:
             reply = error
@@ -154,6 +159,24 @@ class NodeAdapter:
         else:
             done(reply)
         return future
+
+    def _check_removal(self, member: str) -> None:
+        """Raise CommandError if the voters that would remain have no majority now.
+
+        The leader refuses such a removal too, but only after it has waited 30 s for the missing voters. If
+        the operator started one of them in that time, the healthy member would be removed after all.
+        """
+        group = self._node.group
+        if not group.settings.cluster.enabled or group.loading:
+            return
+        voters = group.driver.core.configuration.voters
+        remaining = voters - {member}
+        missing = sorted(each for each in remaining if not self._node.server.member_health.is_online(each))
+        if member in voters and missing and 2 * len(missing) >= len(remaining):
+            raise CommandError(
+                f"nothing was changed: without {member}, the cluster would have no majority, because "
+                f"{', '.join(missing)} {'is' if len(missing) == 1 else 'are'} down or still catching up"
+            )
 
     def note_wrong_token(self, client: str) -> None:
         self._node.features.audit.record_refusal(b"", client, "HTTP", "WRONGPASS")

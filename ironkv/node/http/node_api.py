@@ -40,11 +40,13 @@ class NodeApi(Protocol):
     def gather_facts(self) -> Future[GatheredFacts]:
         """Ask all nodes for their INFO fields, settings and members. Call this on the node's event loop."""
 
-    def run_command(self, words: list[bytes], database: int, client: str) -> Future[tuple[bytes, int]]:
+    def run_command(
+        self, words: list[bytes], database: int, client: str, result: Future[tuple[bytes, int]]
+    ) -> None:
         """Run a command without checking ACL rules. Call this on the node's event loop.
 
-        `client` is shown as the client's address. The future's result is the reply in RESP2, and the number
-        of the database that is selected afterwards. Cancelling the future aborts the command.
+        `client` is shown as the client's address. `result` receives the reply in RESP2, and the number of the
+        database that is selected afterwards. Any thread may cancel `result`, which aborts the command.
         """
 
     def stats(self) -> dict[str, Any]:

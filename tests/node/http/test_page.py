@@ -20,6 +20,7 @@ from tests.cluster.conftest import CALM
 from tests.modules.migration.source_server import PASSWORD, running_source
 from tests.node.http.chromium import Page
 from tests.node.http.conftest import TOKEN, get, post, settled
+from tests.node.http.test_interruption import wait_for_blocked, wait_until_missed
 
 pytestmark = pytest.mark.system
 
@@ -343,6 +344,39 @@ def test_shell_has_history_and_completion(page: Page, node: Node) -> None:
     assert page.texts("#prompt") == ["node1[2]>"]
 
 
+def press_really(page: Page, key: str, code: int, **more: object) -> None:
+    """Press a key as a user does, so that the browser also takes its default action."""
+    for kind in ("keyDown", "keyUp"):
+        page.do("Input.dispatchKeyEvent", type=kind, key=key, windowsVirtualKeyCode=code, **more)
+
+
+@pytest.mark.parametrize("end", ["reload", "leave", "Stop", "Ctrl+C"])
+def test_command_ends_and_a_line_typed_meanwhile_never_runs(
+    page: Page, node: Node, client: Client, end: str
+) -> None:
+    page.log_in(url(node, "/shell"), TOKEN)
+    run(page, "BRPOP jobs 0", "…")
+    wait_for_blocked(client, 1)
+    page.enter("#line", "SET unseen 1")
+    press_really(page, "Enter", 13, text="\r")
+    page.click("#clear")
+    if end == "reload":
+        page.do("Page.reload")
+    elif end == "leave":
+        page.leave()
+    elif end == "Stop":
+        page.click("#stop")
+    else:
+        press_really(page, "c", 67, modifiers=2)
+    wait_for_blocked(client, 0)
+    client.call("LPUSH", "jobs", "job")
+    if end in ("Stop", "Ctrl+C"):
+        page.find("#output", "BRPOP jobs 0(error) interrupted")
+        assert page.look("document.getElementById('line').value") == "SET unseen 1"
+        run(page, "LLEN jobs", "(integer) 1")
+    assert client.call("KEYS", "*") == [b"jobs"]
+
+
 # -- the cluster
 
 
@@ -489,6 +523,37 @@ def test_page_of_a_follower_removes_a_member_and_adds_it_again(page: Page, clust
         page.enter(f"dialog [name={name}]", value)
     confirm(page)
     page.find("#members tr", f"{gone.id}Followervoter")
+
+
+def test_dialog_refuses_to_remove_a_healthy_node_while_another_is_down(page: Page, cluster: Cluster) -> None:
+    leader = cluster.wait_for_leader()
+    healthy, down = cluster.followers(leader)
+    down.kill()
+    try:
+        wait_until_missed(leader, down)
+        page.log_in(url(leader, "/cluster"), TOKEN)
+        page.click(f"[data-change='remove {healthy.id}']")
+        page.click("dialog [value=yes]")
+        page.find("dialog .error", f"no majority, because {down.id} is down")
+    finally:
+        cluster.start()
+
+
+def test_dialog_offers_no_cancel_once_its_request_is_sent(page: Page, node: Node) -> None:
+    usable = "dialog[open] button:enabled"
+    page.log_in(url(node), TOKEN)
+    submit = "() => new Promise((_, reject) => { window.fail = reject; })"
+    page.look(f"import('/console/dialog.js').then((it) => it.openDialog({{action: 'Go', submit: {submit}}}))")
+    assert page.texts(usable) == ["", "Cancel", "Go"]
+    page.click("dialog [value=yes]")
+    assert page.texts(usable) == []
+    for _ in range(2):  # a page cannot prevent the second one by its `cancel` event
+        press_really(page, "Escape", 27)
+    page.look("fail(new Error('the outcome is unknown'))")
+    page.find("dialog[open] .error", "The outcome is unknown")
+    assert page.texts(usable) == ["", "Close", "Go"]
+    press_really(page, "Escape", 27)
+    page.wait("!document.querySelector('dialog')")
 
 
 def test_closed_browser_leaves_no_connection_to_the_garbage_collector() -> None:

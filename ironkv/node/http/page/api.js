@@ -16,10 +16,11 @@ export class Refused extends Error {
 export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
 export const setToken = (token) => sessionStorage.setItem(TOKEN, token);
 
-export async function ask(path, { method = "GET", wait = 4000, body } = {}) {
+export async function ask(path, { method = "GET", wait = 4000, body, signal } = {}) {
   const headers = hasToken() ? { Authorization: `Bearer ${encode(sessionStorage.getItem(TOKEN))}` } : {};
   if (body !== undefined) headers["Content-Type"] = "application/json";
-  const answer = await fetch(path, { method, headers, body: JSON.stringify(body), signal: AbortSignal.timeout(wait) });
+  const timeout = AbortSignal.timeout(wait);
+  const answer = await fetch(path, { method, headers, body: JSON.stringify(body), signal: signal ? AbortSignal.any([signal, timeout]) : timeout });
   if (!answer.ok) throw new Refused(answer.status, await answer.text());
   return answer.json();
 }
@@ -27,9 +28,9 @@ export async function ask(path, { method = "GET", wait = 4000, body } = {}) {
 export const post = (path, body) => ask(path, { method: "POST", body, wait: COMMAND_MS });
 
 // Send a request that changes something. It is never repeated: without an answer, its outcome is unknown.
-export async function change(path, body, wait = COMMAND_MS) {
+export async function change(path, body, { wait = COMMAND_MS, signal } = {}) {
   try {
-    return await ask(path, { method: "POST", body, wait });
+    return await ask(path, { method: "POST", body, wait, signal });
   } catch (error) {
     throw error instanceof Refused ? error : new Error(`the node did not answer (${error.message}), so the outcome is unknown`);
   }

@@ -17,7 +17,7 @@ const CHANGES = {
   remove: (id) => ({ action: "Remove", title: `Remove ${id} from the cluster?`, text: "The node stops being a member immediately.", done: `${id} was removed`, danger: true }),
 };
 
-const changeMembers = (what, given) => change(`/api/members/${what}?${new URLSearchParams(given)}`, undefined, CHANGE_MS);
+const changeMembers = (what, given) => change(`/api/members/${what}?${new URLSearchParams(given)}`, undefined, { wait: CHANGE_MS });
 const votes = (node) => !["learner", "standby"].includes(node.vote);
 const nameOf = (node) => [dot(node.colour), make("b", {}, node.id)];
 

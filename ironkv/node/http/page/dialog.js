@@ -19,14 +19,23 @@ export const labelled = (label, ...controls) => make("label", {}, label, control
 export function openDialog({ title, body, action, submit, danger = false, wide = false }) {
   const error = make("p", { class: "error", role: "alert", hidden: true });
   const confirm = make("button", { class: danger ? "danger" : "primary", value: "yes" }, action);
+  const note = make("span", { class: "soft", role: "status", hidden: true }, "Sent. Waiting for the result…");
   const close = () => {
     dialog.close();
     dialog.remove(); // the close event comes later
   };
+  // A request that was sent cannot be taken back. So the dialog stays open until the answer, and offers no Cancel from then on.
+  const setWaiting = (waiting) => {
+    confirm.disabled = cancel.disabled = corner.disabled = waiting;
+    note.hidden = !waiting;
+    cancel.textContent = "Close";
+    dialog.setAttribute("closedby", waiting ? "none" : "closerequest");
+  };
   const onsubmit = async (event) => {
     event.preventDefault();
     if (confirm.disabled) return;
-    confirm.disabled = error.hidden = true;
+    error.hidden = true;
+    setWaiting(true);
     try {
       await submit();
       close();
@@ -35,13 +44,15 @@ export function openDialog({ title, body, action, submit, danger = false, wide =
       error.hidden = false;
       if (!dialog.open) toast(error.textContent);
     }
-    confirm.disabled = false;
+    setWaiting(false);
   };
   const onkeydown = (event) => submit && event.key === "Enter" && (event.ctrlKey || event.metaKey) && form.requestSubmit();
   const cancel = make("button", { type: "button", value: "no", onclick: close }, "Cancel");
+  const corner = iconButton("close", "Close", close);
   const form = make("form", { onsubmit: submit ? onsubmit : (event) => event.preventDefault(), onkeydown: (event) => void onkeydown(event) },
-    make("h2", {}, make("span", {}, title), iconButton("close", "Close", close)), body, error, submit ? make("menu", {}, cancel, confirm) : null);
-  const dialog = make("dialog", { class: wide ? "wide" : "", onclose: () => dialog.remove() }, form);
+    make("h2", {}, make("span", {}, title), corner), body, error, submit ? make("menu", {}, note, cancel, confirm) : null);
+  const oncancel = (event) => void (confirm.disabled && event.preventDefault()); // Escape, in a browser without `closedby`
+  const dialog = make("dialog", { class: wide ? "wide" : "", oncancel, onclose: () => dialog.remove() }, form);
   document.body.append(dialog);
   dialog.showModal();
   (form.querySelector("input:not([type=checkbox]), textarea") ?? cancel).focus();

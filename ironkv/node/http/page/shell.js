@@ -11,6 +11,8 @@ const HISTORY = "ironkv-history";
 const SECRET = /^\s*(auth|hello|acl\s+setuser|ironkv\s+follow|config\s+set\s.*(pass|auth|secret|token))/i;
 const COMMON = ["GET", "SET", "DEL", "EXPIRE", "SCAN", "HGETALL", "LRANGE", "ZRANGE", "XRANGE", "INFO", "RAFT STATUS", "SLOWLOG GET"];
 const KEYS_HINT = "Tab completes a command. ↑ and ↓ recall earlier ones.";
+const RUNNING_HINT = "A command is running, so the next line must wait. Ctrl+C interrupts the command.";
+const INTERRUPTED = "(error) interrupted: the command may have run";
 
 const line = byId("line");
 let usages = null;
@@ -18,8 +20,8 @@ let history = JSON.parse(sessionStorage.getItem(HISTORY) ?? "[]");
 let position = history.length;
 let db = 0;
 let node = "";
-// Lines run in the order in which they were entered.
-let last = Promise.resolve();
+// The AbortController of the command that is running. The node ends a command when its request is aborted.
+let running = null;
 
 const prompt = () => `${node}${db ? `[${db}]` : ""}>`;
 const typed = () => line.value.trimStart().toUpperCase();
@@ -39,7 +41,8 @@ function setLine(text) {
 
 function drawHelp() {
   const name = currentCommand();
-  update(byId("usage"), name ? make("code", {}, `${name} ${usages[name].syntax}`) : KEYS_HINT);
+  const usage = name ? make("code", {}, `${name} ${usages[name].syntax}`) : KEYS_HINT;
+  update(byId("usage"), running && line.value ? RUNNING_HINT : usage);
   if (!usages) return;
   const names = typed() ? [...new Set([name, ...beginningWith(typed())])] : COMMON;
   const entries = names.filter((each) => usages[each]).slice(0, LISTED).map((each) => {
@@ -70,13 +73,28 @@ function remember(text) {
   sessionStorage.setItem(HISTORY, JSON.stringify(history));
 }
 
+// Lines are not queued: one that waited behind a BRPOP would run long after it was entered, or unseen.
+function setRunning(controller) {
+  running = controller;
+  byId("run").hidden = Boolean(running);
+  byId("stop").hidden = !running;
+  drawHelp();
+}
+
+// The running command stays, because its reply may be the only copy of a popped element.
+const clear = () => byId("output").replaceChildren(...(running ? [byId("output").lastChild] : []));
+
 async function run(text) {
   const output = byId("output");
   const reply = make("pre", { class: "soft" }, "…");
   output.append(make("div", {}, make("pre", { class: "typed" }, make("span", {}, prompt()), ` ${text}`), reply));
   while (output.children.length > KEPT) output.firstChild.remove();
   output.scrollTop = output.scrollHeight;
-  const answer = await change("/api/command", { line: text, db }).catch((error) => ({ reply: `(error) ${error.message}`, db }));
+  setRunning(new AbortController());
+  const { signal } = running;
+  const answer = await change("/api/command", { line: text, db }, { signal })
+    .catch((error) => ({ reply: signal.aborted ? INTERRUPTED : `(error) ${error.message}`, db }));
+  setRunning(null);
   db = answer.db;
   reply.textContent = answer.reply;
   reply.className = answer.reply.startsWith("(error)") ? "reason" : "";
@@ -98,19 +116,28 @@ export function draw({ mine, mayChange }) {
   update(byId("rights"), mayChange ? "reads and writes, with all permissions" : "read-only: writes need the setting http.token");
 }
 
-byId("clear").addEventListener("click", () => byId("output").replaceChildren());
+byId("clear").addEventListener("click", clear);
+byId("stop").addEventListener("click", () => {
+  running?.abort();
+  line.focus();
+});
+// A browser may keep a page and its requests alive for the Back button.
+addEventListener("pagehide", () => running?.abort());
 byId("command").addEventListener("submit", (event) => {
   event.preventDefault();
+  if (running) return;
   const text = line.value.trim();
   setLine("");
-  if (text.toLowerCase() === "clear") byId("output").replaceChildren();
+  if (text.toLowerCase() === "clear") clear();
   else if (text) {
     remember(text);
-    last = last.then(() => run(text));
+    run(text);
   }
 });
 line.addEventListener("input", drawHelp);
 line.addEventListener("keydown", (event) => {
+  // With a selection, Ctrl+C copies.
+  if (event.ctrlKey && event.key === "c" && line.selectionStart === line.selectionEnd && !getSelection().toString()) running?.abort();
   const act = { ArrowUp: () => recall(-1), ArrowDown: () => recall(1), Tab: complete }[event.key];
   // Tab leaves an empty line, so that the keyboard still reaches the rest of the page.
   if (!act || event.shiftKey || (event.key === "Tab" && !line.value)) return;
