@@ -38,7 +38,7 @@ REDIS_ADDRESS = "10.0.0.1:6379"
 """The old Redis, which runs on node1."""
 REDIS_PASSWORD = "the-password-of-the-old-redis"
 
-SPEED = {"commits", "cpu", "disk speed", "event loop"}
+SPEED = {"commits", "cpu", "cpu wait", "disk speed", "event loop"}
 """Subjects of the findings that measure the test machine, whose cores and disk all machines share."""
 MANY_HANDOVERS = "the leader has changed"
 """Beginning of the warning that counts planned changes too, of which the test makes a week's in minutes.

@@ -17,7 +17,8 @@ PATIENCE_S: Final = 60.0
 """Seconds within which the doctor must notice a change."""
 TRUE_OF_THE_RUN: Final = {
     "elections", "restarts",  # a month's changes of leader happen within minutes
-    "commits", "disk speed", "event loop",  # the nodes share one machine with all clients, and are throttled
+    # The nodes share one machine with all clients, and are throttled.
+    "commits", "cpu wait", "disk speed", "event loop",
     "cpu",  # the clients send as fast as they can
     "disk", "kernel", "leases", "limits",  # that machine may not be set up for production
 }  # fmt: skip

@@ -11,6 +11,7 @@ import statistics
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from ironkv.admin.diagnosis.cpu_checks import cause_of_delays
 from ironkv.admin.diagnosis.credential_checks import certificate_rejection
 from ironkv.admin.diagnosis.findings import SINCE, Finding, advice, fine, trouble, warning
 from ironkv.admin.diagnosis.node_status import RECENTLY, NodeStatus, by_value, fields, leader_of
@@ -308,11 +309,13 @@ def _elections(up: Sequence[NodeStatus]) -> Iterator[Finding]:
     terms = {term for term, _ in seen}
     elections = terms - {term for term, cause in seen if cause == "transfer"}
     if len(elections) > ELECTIONS_MAX:
+        advice = cause_of_delays(up) or (
+            "The logs of the former leaders show why. Look for crashes, disk stalls and slow commands. On a slow "
+            "network, raise raft.election_timeout_ms"
+        )
         yield warning(
             "elections",
-            f"the cluster has lost its leader {len(elections)} times {RECENTLY}, and writes paused each time. The logs of the "
-            "former leaders show why. Look for crashes, disk stalls and slow commands. On a slow network, raise "
-            "raft.election_timeout_ms",
+            f"the cluster has lost its leader {len(elections)} times {RECENTLY}, and writes paused each time. {advice}",
         )
     elif len(terms) > CHANGES_MAX:
         yield warning(

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from math import ceil
 from typing import Final
 
+from ironkv.admin.diagnosis.cpu_checks import cause_of_delays
 from ironkv.admin.diagnosis.findings import (
     SINCE,
     WARM_UP,
@@ -49,13 +51,15 @@ STARTS_MAX: Final = 4
 
 
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    cause = cause_of_delays(nodes)
+    progress, followers, waits = (partial(each, cause=cause) for each in (_progress, _followers, _waits))
     for node in nodes:
         if node.loading:
             checks = [_loading]
         else:
             checks = [
-                _membership, _founding, _replicas, _writes, _maxmemory, _storage, _progress, _followers,
-                _standby, _blocked_clients, _waits, _clients, _internal_error, _starts, _warm_up, _damage,
+                _membership, _founding, _replicas, _writes, _maxmemory, _storage, progress, followers,
+                _standby, _blocked_clients, waits, _clients, _internal_error, _starts, _warm_up, _damage,
                 _unpacking,
             ]  # fmt: skip
         for check in checks:
@@ -262,14 +266,15 @@ def _damage(node: NodeStatus) -> Iterator[Finding]:
         )
 
 
-def _progress(node: NodeStatus) -> Iterator[Finding]:
+def _progress(node: NodeStatus, cause: str) -> Iterator[Finding]:
     if node.role != LEADER:
         return
     if (waited_s := node.number("raft_unapplied_seconds")) >= STUCK_S and not node.journal_waits:
         suspects = "the disk" if node.is_alone else "the network between the nodes, and the disk on all nodes"
+        advice = cause or f"Check {suspects}"
         yield trouble(
             "writes",
-            f"writes at {node.id} have been waiting for a commit for {duration(waited_s)}. Check {suspects}",
+            f"writes at {node.id} have been waiting for a commit for {duration(waited_s)}. {advice}",
         )
     slowest_us = node.number("recent_commit_p99_usec")
     if slowest_us > SLOW_COMMIT_US and node.number("recent_commits") >= COMMITS_MIN:
@@ -278,11 +283,12 @@ def _progress(node: NodeStatus) -> Iterator[Finding]:
             advice = "Check its disk"
         yield warning(
             "commits",
-            f"1 % of the writes at {node.id} took {slowest_us / 1000:,.0f} ms or more {RECENTLY}. {advice}",
+            f"1 % of the writes at {node.id} took {slowest_us / 1000:,.0f} ms or more {RECENTLY}. "
+            f"{cause or advice}",
         )
 
 
-def _followers(node: NodeStatus) -> Iterator[Finding]:
+def _followers(node: NodeStatus, cause: str) -> Iterator[Finding]:
     """Find followers that answer the leader, but do not store what it sends."""
     behind = fields(node.info.get("raft_behind_seconds", ""))
     for member in node.members:
@@ -291,10 +297,11 @@ def _followers(node: NodeStatus) -> Iterator[Finding]:
         if behind_s < BEHIND_S or not member["online"] or member.get("vote") == "standby":
             continue
         report = warning if member.get("vote") == "learner" else trouble
+        advice = cause or "If the lag grows, check the node's disk, CPU and network"
         yield report(
             "followers",
             f"{name} is {duration(behind_s)} behind the leader, and does not help to commit writes until it "
-            "has caught up. If the lag grows, check the node's disk, CPU and network",
+            f"has caught up. {advice}",
         ).about(name)
 
 
@@ -328,7 +335,7 @@ def _blocked_clients(node: NodeStatus) -> Iterator[Finding]:
         )
 
 
-def _waits(node: NodeStatus) -> Iterator[Finding]:
+def _waits(node: NodeStatus, cause: str) -> Iterator[Finding]:
     if (waited_s := node.number("recent_write_pacing_seconds")) >= WAITED_S:
         yield warning(
             "writes",
@@ -336,10 +343,11 @@ def _waits(node: NodeStatus) -> Iterator[Finding]:
             "free disk space. Enlarge the disks of the nodes",
         )
     if (waited_s := node.number("recent_publisher_throttle_seconds")) >= WAITED_S:
+        advice = cause or "Check the network between the nodes, and their CPU load"
         yield warning(
             "publishers",
             f"{node.id} has held back publishers for {duration(waited_s)} {RECENTLY}, because other nodes "
-            "did not take the messages fast enough. Check the network between the nodes, and their CPU load",
+            f"did not take the messages fast enough. {advice}",
         )
 
 

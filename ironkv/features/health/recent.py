@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
+from ironkv.features.health import cpu_wait
 from ironkv.histogram import Histogram
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
@@ -74,12 +75,19 @@ class RecentPast(Feature):
         self._expects_leader = bool(self._events) and self._events[-1].kind == "stop"
         """Whether the node has started after an orderly stop, and has met no leader yet."""
         self._add_event("orderly start" if self._expects_leader else "start")
+        self._cpu_wait = cpu_wait.CpuWait()
+        self._journal_us = self._cpu_wait.filter(self.group.persistence.writer.took)
+        self._commit_us = self._cpu_wait.filter(self.group.stats.commits, overlap=True)
+        self._loop_late_us = self._cpu_wait.filter(self.group.stats.loop_lag)
+        self._explained_write_ms = 0
+        """Duration of the latest slow disk write, if waiting for a core explains it."""
         self._samples = deque([self._sample()], maxlen=RECENT_S // SAMPLE_EVERY_S)
         self._last_indexes: deque[tuple[float, int]] = deque(maxlen=RECENT_S)
         """(Monotonic time in ms, last index of the log), for each second in which the log has grown."""
         self.cpu = CpuMeter()
         self.group.events.role_changed.subscribe(self._on_role)
         self.group.cron.every(0.0, lambda: self.cpu.sample(self.group.cron.now_s))
+        self.group.cron.every(cpu_wait.SAMPLE_EVERY_S, self._sample_cpu_wait)
         self.group.cron.every(1.0, self._note_last_index)
         self.group.cron.every(0.0, self._save)
         self.group.cron.every(SAMPLE_EVERY_S, lambda: self._samples.append(self._sample()))
@@ -132,6 +140,12 @@ class RecentPast(Feature):
 
     # -- counters
 
+    def _sample_cpu_wait(self) -> None:
+        self._cpu_wait.sample()
+        write_ms = self.group.slow_disk.write_ms
+        if write_ms and self._cpu_wait.explains(write_ms / 1000):
+            self._explained_write_ms = write_ms  # on an idle node, this stays the latest write
+
     def _sample(self) -> _CounterSample:
         statistics = self.server.statistics
         counts = {
@@ -139,11 +153,12 @@ class RecentPast(Feature):
             "refused_writes": sum(statistics.errors[code] for code in REFUSAL_CODES),
             "replica_differences": self._comparison.differences,
             "unpacking_seconds": int(self.keyspace.counters.unpacking_s),
+            "cpu_short_seconds": int(self._cpu_wait.short_s),
         }
         stats = self.group.stats
         counts |= {f"{reason}_seconds": int(seconds) for reason, seconds in stats.waited_s.items()}
-        journal_us = self.group.persistence.writer.took
-        return _CounterSample(counts, journal_us.copy(), stats.commits.copy(), stats.loop_lag.copy())
+        latencies = self._journal_us, self._commit_us, self._loop_late_us
+        return _CounterSample(counts, *(each.kept.copy() for each in latencies))
 
     def _forget_samples(self) -> None:
         """Begin again after CONFIG RESETSTAT, which has lowered the counters."""
@@ -197,16 +212,21 @@ class RecentPast(Feature):
 
     @reports("host")
     def _host(self) -> Fields:
-        """Yield the CPU use, and the recent latencies of the event loop and of journal writes with fsync."""
+        """Yield the CPU use, and the recent latencies of the event loop and of journal writes with fsync.
+
+        The latencies leave out the time in which the node has waited for a core (`cpu_wait`).
+        """
         yield "host_cpu_percent", self.cpu.current_percent
         yield "host_cpu_sustained_percent", self.cpu.sustained_percent
+        yield "host_cpu_wait_percent", self._cpu_wait.percent
         before = self._samples[0]
-        journal_us = self.group.persistence.writer.took.since(before.journal_us)
+        journal_us = self._journal_us.kept.since(before.journal_us)
         yield "host_journal_writes", journal_us.count
         yield "host_journal_p50_usec", journal_us.percentile(50)
         yield "host_journal_p99_usec", journal_us.percentile(99)
-        yield "host_journal_slow_write_ms", self.group.slow_disk.write_ms
-        late_us = self.group.stats.loop_lag.since(before.loop_late_us)
+        write_ms = self.group.slow_disk.write_ms
+        yield "host_journal_slow_write_ms", 0 if write_ms == self._explained_write_ms else write_ms
+        late_us = self._loop_late_us.kept.since(before.loop_late_us)
         yield "host_loop_samples", late_us.count
         yield "host_loop_late_p99_usec", late_us.percentile(99)
 
