@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import io
+import threading
 import tracemalloc
 from pathlib import Path
 from unittest.mock import Mock
@@ -12,6 +14,7 @@ import pytest
 from ironkv.modules.archive.store import mixtures
 from ironkv.modules.archive.store.bucket import Bucket
 from ironkv.modules.archive.store.catalog import Point, Segment
+from ironkv.modules.archive.store.maintenance import ArchiveMaintenance, RetentionPolicy
 from ironkv.modules.archive.store.objects import Archive
 from ironkv.raft.messages import NOOP, Entry
 
@@ -80,3 +83,45 @@ def test_a_segment_is_not_downloaded_for_a_comparison_with_encrypted_entries(
     monkeypatch.setattr(archive.bucket, "get", get)
     assert not mixtures.sides(archive, catalog)
     get.assert_called_once_with(merged.name)
+
+
+def merge(archive: Archive) -> None:
+    """Merge all that can be merged, as a long-running uploader does."""
+    chores = ArchiveMaintenance(Mock(), RetentionPolicy(), threading.Event())
+    for _ in range(2):
+        chores._join_segments(archive, archive.catalog(), 1 << 40)
+
+
+@pytest.fixture
+def key(archive: Archive) -> pyrage.x25519.Identity:
+    """Encrypt the archive, give it a snapshot, and return the private key."""
+    identity = pyrage.x25519.Identity.generate()
+    archive.recipients = [identity.to_public()]
+    for write in archive.snapshot_parts(Point(4, 1, 0), io.BytesIO(b"state"), is_start=True):
+        write()
+    return identity
+
+
+def test_a_merge_keeps_both_sides_of_an_encrypted_mixture(
+    archive: Archive, key: pyrage.x25519.Identity
+) -> None:
+    """The uploader has no private key, so it cannot see that the overlapping segments differ."""
+    original = [put_merged(archive, each, 9) for each in (range(5, 10), range(10, 14))]
+    clone = [put_merged(archive, each, 9, changed=each[1]) for each in (range(5, 8), range(8, 16))]
+    for each in (range(16, 18), range(18, 20)):
+        last = put_merged(archive, each, 9)
+    merge(archive)
+    assert {each.name for each in archive.catalog().segments} == {
+        each.name for each in (*original, *clone, Segment(16, last.end))
+    }
+    reader = Archive(archive.bucket, identities=[key])
+    assert len(mixtures.sides(reader, reader.catalog())) == 2
+
+
+@pytest.mark.usefixtures("key")
+def test_an_interrupted_merge_of_encrypted_segments_is_completed(archive: Archive) -> None:
+    run = [put_merged(archive, each, 9) for each in (range(5, 8), range(8, 10))]
+    archive.put_joined(run, [frame for each in run for frame in archive.segment_frames(each)])
+    last = put_merged(archive, range(10, 12), 9)
+    merge(archive)
+    assert [each.name for each in archive.catalog().segments] == [Segment(5, last.end).name]

@@ -104,6 +104,19 @@ def _bounded_horizon(catalog: Catalog, end_ms: int, keep_ms: int) -> int:
     return end_ms - keep_ms
 
 
+def _overlapping(catalog: Catalog) -> set[Segment]:
+    """Return the segments that share an index with another segment."""
+    return {segment for pair in mixtures.overlaps(catalog.segments) for segment in pair}
+
+
+def _is_among(archive: Archive, segment: Segment, frames: list[Frame]) -> bool:
+    """Return whether all frames of a segment are among `frames`, as after an interrupted merge."""
+    try:
+        return all(frame in frames for frame in archive.segment_frames(segment))
+    except (Missing, FatalError):
+        return False
+
+
 class ArchiveMaintenance:
     """The periodic tasks of one archive, and their thread."""
 
@@ -277,8 +290,13 @@ class ArchiveMaintenance:
     # -- small segments
 
     def _join_segments(self, archive: Archive, catalog: Catalog, now_ms: int) -> None:
-        """Replace the segments of each past minute by one, and later those of each past hour."""
-        for run in self._runs(catalog, max(now_ms, catalog.ranges[-1].end.time_ms)):
+        """Replace the segments of each past minute by one, and later those of each past hour.
+
+        Encrypted segments that overlap may be from a cluster and its clone, and only the private key could
+        tell (`mixtures`). So they are not merged, and one is deleted only if the other has all its frames.
+        """
+        apart = _overlapping(catalog) if archive.recipients else set()
+        for run in self._runs(catalog, max(now_ms, catalog.ranges[-1].end.time_ms), apart):
             replaced = catalog.within(run[0].first, run[-1].end.entry)
             if self._stopping.is_set():
                 raise Stopped
@@ -286,10 +304,12 @@ class ArchiveMaintenance:
                 if len(run) > 1:
                     archive.put_joined(run, frames)
                 for segment in replaced:
-                    archive.bucket.delete(segment.name)
+                    if segment in run or not archive.recipients or _is_among(archive, segment, frames):
+                        archive.bucket.delete(segment.name)
                     self._note_progress()
 
-    def _runs(self, catalog: Catalog, now_ms: int) -> Iterator[list[Segment]]:
+    def _runs(self, catalog: Catalog, now_ms: int, apart: set[Segment]) -> Iterator[list[Segment]]:
+        """Yield the segments to merge with each other. Each one in `apart` is a run of its own."""
         for one in catalog.ranges:
             run: list[Segment] = []
             window = None
@@ -300,7 +320,8 @@ class ArchiveMaintenance:
                     break
                 length = HOUR_MS if time_ms // HOUR_MS < now_ms // HOUR_MS else MINUTE_MS
                 its = None if segment in self._damaged else (length, time_ms // length)
-                if run and (its != window or size + segment.size > OBJECT_BYTES):
+                is_full = size + segment.size > OBJECT_BYTES
+                if run and (its != window or is_full or segment in apart or run[-1] in apart):
                     yield run
                     run = []
                     size = 0

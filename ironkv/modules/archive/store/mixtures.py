@@ -16,7 +16,7 @@ with a gap.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from functools import lru_cache
 from itertools import pairwise
 from typing import TypeAlias
@@ -53,6 +53,16 @@ def sides(archive: Archive, catalog: Catalog) -> list[frozenset[str]]:
             for number in _sides_of(snapshot, found):
                 names[number].update(snapshot.names)
     return [*map(frozenset, names)]
+
+
+def overlaps(segments: Iterable[Segment]) -> Iterator[tuple[Segment, Segment]]:
+    """Yield (earlier, segment) for each segment that overlaps earlier ones. `earlier` reaches furthest."""
+    furthest: Segment | None = None
+    for segment in sorted(segments):
+        if furthest is not None and segment.first <= furthest.end.entry:
+            yield furthest, segment
+        if furthest is None or segment.end.entry > furthest.end.entry:
+            furthest = segment
 
 
 def _end(link: Link) -> Point:
@@ -101,14 +111,10 @@ class _Folder:
 
     def _has_different_entries(self, links: Collection[Link]) -> bool:
         hashes_of = lru_cache(maxsize=2)(self._hashes)
-        furthest: Segment | None = None
-        for segment in sorted(each for each in links if isinstance(each, Segment)):
-            if furthest is not None and segment.first <= furthest.end.entry:
-                known = hashes_of(furthest)
-                if known and any(known.get(at, each) != each for at, each in hashes_of(segment).items()):
-                    return True
-            if furthest is None or segment.end.entry > furthest.end.entry:
-                furthest = segment
+        for earlier, segment in overlaps(each for each in links if isinstance(each, Segment)):
+            known = hashes_of(earlier)
+            if known and any(known.get(at, each) != each for at, each in hashes_of(segment).items()):
+                return True
         return False
 
     def _hashes(self, segment: Segment) -> dict[int, int]:
