@@ -37,6 +37,7 @@ from ironkv.modules.archive.cli.restore_steps import NEWEST, NewShard, sections_
 from ironkv.modules.archive.store import histories, verification
 from ironkv.modules.archive.store.bucket import Bucket, Missing
 from ironkv.modules.archive.store.catalog import Catalog, OutOfReach, Point, shown_time
+from ironkv.modules.archive.store.cluster_choice import ClusterChoice
 from ironkv.modules.archive.store.histories import History
 from ironkv.modules.archive.store.maintenance import RetentionPolicy
 from ironkv.modules.archive.store.objects import Archive
@@ -166,12 +167,18 @@ def run(options: argparse.Namespace) -> int:
             log.warning("cannot reload the TLS certificates, so the old ones stay in use: %s", error)
         return context
 
-    def uploaders_from(nodes: Sequence[Access]) -> Uploaders:
-        archive = Archive(bucket, recipients=keys)
-        return Uploaders(archive, nodes, lambda seeds, shard: Source(seeds, renewed, shard), policy)
+    def make_source(nodes: Sequence[Access], shard: str) -> Source:
+        return Source(nodes, renewed, shard)
 
-    uploaders = uploaders_from(seeds)
+    choice = ClusterChoice(seeds, make_source, bucket.url)
+
+    def uploaders_from(nodes: Sequence[Access]) -> Uploaders:
+        made = Uploaders(Archive(bucket, recipients=keys), nodes, make_source, policy)
+        made.source.cluster_id = choice.choose()
+        return made
+
     log_format.begin("info", "json" if options.json else "text")
+    uploaders = uploaders_from(seeds)
     if not policy.keep_days:
         log.info("this uploader never deletes old objects: use --keep-days to limit the size of the archive")
     if options.once:
@@ -188,8 +195,9 @@ def run(options: argparse.Namespace) -> int:
     while not is_terminated.is_set():
         try:
             with closing(uploaders):
-                uploaders.run(options.interval)
-            break
+                if not choice.run_until_original_answers(uploaders, options.interval):
+                    break
+            uploaders = uploaders_from(seeds)
         except OtherCluster as change:
             # A restored cluster has taken the addresses. The archive decides whether it may continue there.
             log.warning("%s", change)

@@ -21,6 +21,7 @@ Reading order
     maintenance               merges small objects, uploads snapshots and deletes expired objects
     verification              replays an archive, and compares the result with the cluster's digests
     shards                    one uploader for each shard
+    cluster_choice            which cluster is archived if several answer at the uploader's addresses
     restore_points            from which shard a restore takes each hash slot
     shard_histories           which of a shard's folders a restore uses
     child                     the uploader as a child process of a node

@@ -156,6 +156,8 @@ class Uploaders:
         self._policy = policy
         self._finder = ShardFinder(seeds, make_source)
         self.stopping = self._first.stopping
+        self.source = self._first.source
+        """Connection to the first shard."""
         self._workers: dict[str, _Worker] = {}
         self._errors: list[BaseException] = []
 
