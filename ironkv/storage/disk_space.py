@@ -30,9 +30,6 @@ from math import ceil
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ironkv.errors import FatalError
-from ironkv.storage.advice import GUIDE
-
 FULL_BYTES: Final = 1 << 20
 """Free bytes below which a failed write is attributed to a full disk, and not to a faulty one."""
 RESERVE_SHARE: Final = 0.1
@@ -66,25 +63,17 @@ FS_NOCOW_FL: Final = 0x00800000
 
 
 def _space(path: Path) -> os.statvfs_result:
-    """Return `os.statvfs` for `path`. Raises FatalError if the path no longer exists.
-
-    Writes to open files still succeed after the data directory was deleted. So this call, which a node makes
-    every second, is the first to notice the deletion.
-    """
+    """Return `os.statvfs` for `path`, or for its parent if `path` was deleted while the node ran."""
     try:
         return os.statvfs(path)
     except FileNotFoundError:
-        raise FatalError(
-            f"{path.absolute()} was deleted or moved while the node ran. If it was moved, move it back. "
-            f"Otherwise see {GUIDE} before you start the node again"
-        ) from None
+        if path == path.parent:
+            raise
+        return _space(path.parent)
 
 
 def free_bytes(path: Path) -> int:
-    """Return the bytes that the file system has left for this process.
-
-    Raises FatalError if `path` is gone.
-    """
+    """Return the bytes that the file system has left for this process."""
     space = _space(path)
     return space.f_bavail * space.f_frsize
 
@@ -127,7 +116,7 @@ def is_full(path: Path) -> bool:
     """Return whether the disk is full. Checked after a failed write, because LMDB may report EIO instead."""
     try:
         return free_bytes(path) < FULL_BYTES
-    except (OSError, FatalError):
+    except OSError:
         return False
 
 
@@ -294,7 +283,7 @@ class DiskSpace:
 
     @property
     def free(self) -> int:
-        """Bytes that the file system has left. Raises FatalError if the directory is gone."""
+        """Bytes that the file system has left."""
         return free_bytes(self._path)
 
     @property

@@ -178,10 +178,9 @@ def test_preallocated_bytes_of_a_file(tmp_path: Path) -> None:
     assert preallocated_bytes(file, MB) < 64 << 10, "a hole is no room"
 
 
-def test_deleted_directory_is_a_fault_that_says_what_to_do(disk: DiskSpace, tmp_path: Path) -> None:
+def test_a_deleted_directory_still_has_space_for_the_snapshot_of_a_backup(tmp_path: Path) -> None:
     tmp_path.rmdir()
-    with pytest.raises(FatalError, match="was deleted or moved while the node ran"):
-        disk.for_snapshot(0, 0, is_last=False)
+    assert DiskSpace(tmp_path, 0, MB, 1 << 30).for_snapshot(MB, 0, is_last=False)
     assert not disk_space.is_full(tmp_path)
 
 

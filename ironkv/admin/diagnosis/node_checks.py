@@ -168,6 +168,8 @@ def _replicas(node: NodeStatus) -> Iterator[Finding]:
 
 
 def _writes(node: NodeStatus) -> Iterator[Finding]:
+    if node.info.get("host_data_in_place") == "0":
+        return  # the finding "data directory" has the remedy
     reason = node.info.get("ironkv_writes_refused", "no")
     if reason != "no":
         if "maxmemory" in reason:

@@ -204,10 +204,9 @@ class Info(Feature):
         group = self.group
         settings = self.settings
         persistence = group.persistence
-        is_in_place = persistence.directory.is_in_place() and not persistence.journal.has_lost_wal()
         facts = {
             **host_info(Path(settings.node.data_dir)),
-            "data_in_place": int(is_in_place),
+            "data_in_place": int(persistence.is_in_place()),
             "stalled_percent": round(100 * group.stall_meter.share) if group.stall_meter.is_stalled else 0,
             "disk_reserve": persistence.disk.space.reserve,
             "cluster_secret": fingerprint(group.links.identity.secret),

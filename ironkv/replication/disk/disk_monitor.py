@@ -7,11 +7,15 @@ free space, and decides when snapshots are due and when writes must be rejected.
 Before the leader rejects writes, it slows them down so that the snapshots can keep up. This is called
 *pacing*. The *allowance* is the number of bytes that may still be logged until a snapshot makes further
 progress.
+
+The monitor also rejects new data once somebody has deleted the node's files. Writes to the open files would
+still succeed, but no restart would find them.
 """
 
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from typing import Final
 
 from ironkv.errors import OutOfSpace
@@ -37,15 +41,22 @@ The remaining 16 % are for the writes that are already in flight when the allowa
 """
 FIRST_SHARE: Final = 0.2
 """Fraction of the allowance that is granted when a snapshot begins. The rest follows its progress."""
+FILES_GONE: Final = "the node's files were deleted or moved (`ironkv doctor` says what to do)"
 
 
 class DiskMonitor:
     """Compares the sizes of the journal and the snapshots with `space`. Times are monotonic, in ms."""
 
     def __init__(
-        self, space: DiskSpace, journal: Journal, snapshots: SnapshotStore, policy: SnapshotPolicy
+        self,
+        space: DiskSpace,
+        journal: Journal,
+        snapshots: SnapshotStore,
+        policy: SnapshotPolicy,
+        is_in_place: Callable[[], bool],
     ) -> None:
         self.space = space
+        self._is_in_place = is_in_place
         self._journal = journal
         self._snapshots = snapshots
         self._policy = policy
@@ -53,7 +64,7 @@ class DiskMonitor:
         self.usage = self._measure()
         """Result of the last check."""
         self.lacking: str | None = None
-        """Reason why the disk is too full for commands that add data, or None."""
+        """Reason why the disk cannot take commands that add data, or None."""
         self.keeps_for_followers = True
         """Whether the disk has space to keep the journal entries that followers and archives still need."""
         self.is_journal_too_long = False
@@ -188,9 +199,13 @@ class DiskMonitor:
             # A snapshot must be due before the allowance is used up, or writes would wait in vain.
             growth_max = min(growth_max, self._paced_bytes * 4 // 5)
         self._policy.fit(growth_max=growth_max, tail_max=usage.journal_room // 4)
-        lacking = self.space.shortage(usage, refusing=self.lacking is not None)
+        lacking: str | None = FILES_GONE
+        if self._is_in_place():
+            lacking = self.space.shortage(usage, refusing=self.lacking is not None)
         if (lacking is None) != (self.lacking is None):
-            if lacking is None:
+            if self.lacking is FILES_GONE:
+                log.info("the node's files are in place again: accepting all commands")
+            elif lacking is None:
                 log.info("the disk has space again: accepting all commands")
             else:
                 log.error("%s: commands that add data are refused", lacking)

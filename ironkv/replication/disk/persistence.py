@@ -36,7 +36,7 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.observers import Cause
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.storage.advice import how_to_skip
+from ironkv.storage.advice import GUIDE, how_to_skip
 from ironkv.storage.directory import DataDirectory, replacing
 from ironkv.storage.disk_space import DiskSpace
 from ironkv.storage.io_thread import Done, IoThread, fatal_error_for, is_disk_error
@@ -153,7 +153,7 @@ class Persistence:
         self.requests = SnapshotRequests(self.snapshots)
         mapped = int(self.journal.view()["bytes_mapped"])
         space = DiskSpace(path, settings.disk.quota, settings.disk.reserve, mapped)
-        self.disk = DiskMonitor(space, self.journal, self.snapshots, self.compaction)
+        self.disk = DiskMonitor(space, self.journal, self.snapshots, self.compaction, self.is_in_place)
         self.undo_point = UndoPoint(settings.snapshot, self)
         self.limit_trimming(self.undo_point.last_unneeded)
         self.scrubber = Scrubber(self, self.journal, self.writer, self.snapshots, self.compaction)
@@ -233,10 +233,28 @@ class Persistence:
         # A snapshot of a suspect state would hide the failed effect from the next start.
         return not (self._receiving.active or self._machine.suspect_index)
 
+    def is_in_place(self) -> bool:
+        """Return whether a restart would find the files to which this node writes."""
+        return self.directory.is_in_place() and not self.journal.has_lost_wal()
+
+    def _exit_without_directory(self) -> None:
+        """Raise FatalError if the data directory is gone, and this node follows a leader.
+
+        A follower would go on acknowledging entries that no restart finds. Any other node may hold the last
+        copy of the data in its memory. It keeps running, so that an operator can take a backup.
+        """
+        path = self.directory.path
+        if self.lacking and self._env.leader() and not self._env.driver.leading and not path.exists():
+            raise FatalError(
+                f"{path.absolute()} was deleted or moved while the node ran. If it was moved, move it back. "
+                f"Otherwise see {GUIDE} before you start the node again"
+            )
+
     def run_periodic(self, now: float) -> None:
         """Take, offer and request snapshots, and trim the journal. This is due a few times a second."""
         core = self._env.driver.core
         self.disk.run_periodic(core.durable_index, now)
+        self._exit_without_directory()
         self.requests.expire(now)
         # While this node fetches the state itself, its own snapshots are of no use to others.
         needs_snapshot = core.needs_snapshot(self.requests.satisfiable) if not self.refetching.active else ()
