@@ -94,6 +94,8 @@ class RaftCore:
         self._timeout = config.election_timeout_ms
         first = ((0, Configuration(config.voters)),)
         self._members = Members(config.node_id, members or first, config.incarnation)
+        self._replaced: set[tuple[str, int]] = set()
+        """Each peer and incarnation that a later incarnation has replaced."""
         self._random = random
         self._log = Log(stored, hard.commit, applied)
         self._hard = PersistentState(hard.term, hard.voted_for, hard.recovering)
@@ -459,7 +461,8 @@ class RaftCore:
         """Record the incarnation (the random ID of the data directory) that a peer reports on connecting.
 
         A changed incarnation means that the peer has lost its disk. The core then discards the messages that
-        wait for the peer, and a leader forgets what the peer has acknowledged.
+        wait for the peer, and a leader forgets what the peer has acknowledged. If the incarnation is one that
+        the peer had before, the peer was started from an older copy of its directory (`begin_recovery`).
 
         Call this before passing on any message of the new connection. The caller must also ensure that no
         later message comes from the old incarnation, and that no message for the old incarnation reaches the
@@ -467,12 +470,13 @@ class RaftCore:
         """
         known = self._members.incarnations.get(peer)
         self._members.incarnations[peer] = incarnation
-        if known in (None, incarnation):
+        if known is None or known == incarnation:
             return
+        self._replaced.add((peer, known))
         self._hard.drop(peer)
         self._outbox[:] = [message for message in self._outbox if message.to != peer]
         if self._lead is not None and peer in self._lead.followers:
-            self._lead.peer_incarnation_changed(peer, now)
+            self._lead.peer_incarnation_changed(peer, now, is_old=(peer, incarnation) in self._replaced)
 
     def begin_recovery(self, incarnation: int) -> None:
         """Treat this follower like a node that has lost its disk, because its data directory is outdated.

@@ -385,6 +385,21 @@ def test_a_leader_without_the_same_notifications_closes_those_who_may_want_them(
     assert app.is_closed == is_closed
 
 
+@pytest.mark.parametrize("is_in_time", [False, True])
+def test_a_leader_that_has_selected_the_notifications_too_late_closes_the_subscriber(
+    proxy: VirtualProxy, app: Application, is_in_time: bool
+) -> None:
+    cluster = proxy.cluster
+    notify(cluster, "node2", *(["node3"] if is_in_time else []))
+    app.ask("SUBSCRIBE __keyspace@0__:k")
+    link_of(proxy).is_cut = True
+    cluster.leader().client().ask("SET k v")
+    cluster.advance(100)
+    notify(cluster, "node3")
+    move_to(proxy, "node3")
+    assert (app.is_closed, texts(app)) == ((False, [b"set"]) if is_in_time else (True, []))
+
+
 # -- messages that are published at a node
 
 
