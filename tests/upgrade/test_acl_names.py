@@ -17,8 +17,9 @@ from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_LEVEL, environment_of
 ACCEPTED = """
 import contextlib, json, sys
 import ironkv.state.commands.registry
+from ironkv.errors import CommandError
 from ironkv.state.commands.acl.names import ABSENT
-from ironkv.state.commands.acl.rules import InvalidRule, applied
+from ironkv.state.commands.acl.rules import changed
 from ironkv.state.commands.table import CATEGORIES, every
 from ironkv.state.tables.users import User
 
@@ -26,8 +27,8 @@ names = [row.lower_name for each in every() for row in (each, *each.subcommands.
 names += [*("@" + each for each in CATEGORIES), *map(bytes.decode, ABSENT)]
 accepted = []
 for rule in [*sys.argv[2:], *("-" + name for name in names)]:
-    with contextlib.suppress(InvalidRule):
-        applied(User(b"u"), rule.encode(), int(sys.argv[1]))
+    with contextlib.suppress(CommandError):
+        changed(User(b"u"), [rule.encode()], int(sys.argv[1]))
         accepted.append(rule)
 print(json.dumps(accepted))
 """

@@ -13,7 +13,7 @@ from ironkv.errors import CommandError
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import decode_text
 from ironkv.state.commands.acl.acl import check_setuser
-from ironkv.state.commands.acl.rules import InvalidRule, applied
+from ironkv.state.commands.acl.rules import InvalidRule, UserEditor
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.tables.size_limits import USERS_BYTES
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
@@ -72,14 +72,14 @@ def _user(place: str, words: list[bytes]) -> User:
         raise ConfigError(
             f"{place}: the user name contains a space, or a parenthesis is not closed"
         ) from None
-    user = User(request[2])
+    editor = UserEditor(User(request[2]), LEVEL)
     for number, rule in enumerate(request[3:], 1):
         try:
-            user = applied(user, rule, LEVEL)
+            editor.apply(rule)
         except InvalidRule as wrong:
             # A word that is no rule may be a password that lacks its `>`.
             which = f"rule {number}"
             if rule.startswith((b"+", b"-", b"db=")) and b">" not in rule:
                 which = decode_text(rule)
             raise ConfigError(f"{place}: {which}: {wrong}") from None
-    return user
+    return editor.user()

@@ -16,7 +16,7 @@ from ironkv.errors import CommandError
 from ironkv.resp.quoting import decode_text
 from ironkv.state.commands.acl.rules import matches
 from ironkv.state.commands.key_specs import key_specs, keys_and_uses
-from ironkv.state.commands.patterns import beginning, matcher
+from ironkv.state.commands.patterns import beginning, literal_prefix, matcher
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.tables.registry import Tables
@@ -68,14 +68,30 @@ class Denial(NamedTuple):
 
 
 class _Patterns:
-    """Key patterns. Most are a prefix and a star, which need no regular expression."""
+    """Patterns of keys or channels. A plain name, or a prefix and a star, needs no regular expression."""
 
-    __slots__ = ("others", "prefixes")
+    __slots__ = ("_lengths", "_names", "_others", "_prefix_set", "prefixes")
 
     def __init__(self, patterns: Sequence[bytes]) -> None:
         prefixes = {pattern: beginning(pattern) for pattern in patterns}
         self.prefixes = tuple(each for each in prefixes.values() if each is not None)
-        self.others = [matcher(pattern) for pattern, each in prefixes.items() if each is None]
+        self._prefix_set = frozenset(self.prefixes)
+        self._lengths = sorted(set(map(len, self.prefixes)))
+        self._names = frozenset(pattern for pattern in patterns if literal_prefix(pattern) == pattern)
+        self._others = [
+            matcher(pattern)
+            for pattern, each in prefixes.items()
+            if each is None and pattern not in self._names
+        ]
+
+    def match(self, name: bytes) -> bool:
+        """Return whether a pattern matches. The time does not grow with the number of names and prefixes."""
+        for length in self._lengths:
+            if name[:length] in self._prefix_set:
+                return True
+            if length >= len(name):
+                break
+        return name in self._names or any(fits(name) for fits in self._others)
 
 
 class Rules:
@@ -89,7 +105,8 @@ class Rules:
             for uses in range((READ | WRITE) + 1)
         ]
         """Key patterns by the uses that they allow."""
-        self._channels = [matcher(pattern) for pattern in selector.channels]
+        self._channels = _Patterns(selector.channels)
+        self._channel_patterns = frozenset(selector.channels)
 
     def allows(self, command: Command, args: Args) -> bool:
         if "no_auth" in command.flags or FOR_EVERY_USER in command.own_traits:
@@ -119,13 +136,8 @@ class Rules:
         if self._selector.all_keys:
             return None
         for index, (key, uses) in enumerate(needed):
-            patterns = self._keys[uses]
-            if not key.startswith(patterns.prefixes):
-                for fits in patterns.others:
-                    if fits(key):
-                        break
-                else:
-                    return index
+            if not self._keys[uses].match(key):
+                return index
         return None
 
     def forbidden_prefix(self, prefixes: Sequence[bytes], uses: int) -> bytes | None:
@@ -163,11 +175,7 @@ class Rules:
         if self._selector.all_channels:
             return None
         for index, channel in enumerate(channels):
-            allowed = (
-                channel in self._selector.channels
-                if patterns
-                else any(fits(channel) for fits in self._channels)
-            )
+            allowed = channel in self._channel_patterns if patterns else self._channels.match(channel)
             if not allowed:
                 return index
         return None

@@ -89,20 +89,18 @@ def _as_hash(word: bytes) -> bytes:
 def merged(words: list[bytes]) -> list[bytes]:
     """Join the arguments of each selector `( … )` into one. Raises CommandError."""
     found: list[bytes] = []
-    opened: bytes | None = None
-    first = b""
+    opened: list[bytes] = []
     for word in words:
-        if opened is None and word.startswith(b"(") and not word.endswith(b")"):
-            opened = first = word
-        elif opened is None:
-            found.append(word)
-        else:
-            opened += b" " + word
+        if opened or (word.startswith(b"(") and not word.endswith(b")")):
+            opened.append(word)
             if word.endswith(b")"):
-                found.append(opened)
-                opened = None
-    if opened is not None:
-        raise CommandError(f"ERR Unmatched parenthesis in acl selector starting at '{decode_text(first)}'.")
+                found.append(b" ".join(opened))
+                opened = []
+        else:
+            found.append(word)
+    if opened:
+        first = decode_text(opened[0])
+        raise CommandError(f"ERR Unmatched parenthesis in acl selector starting at '{first}'.")
     return found
 
 
@@ -112,12 +110,13 @@ def changed(user: User, words: Iterable[bytes], level: int) -> User:
     Raises CommandError, which names the first invalid rule. `level` is the cluster's feature level. It
     decides which commands and categories the rules may name.
     """
+    editor = UserEditor(user, level)
     for word in words:
         try:
-            user = applied(user, word, level)
+            editor.apply(word)
         except InvalidRule as wrong:
             raise CommandError(f"ERR Error in ACL SETUSER modifier '{decode_text(word)}': {wrong}") from None
-    return user
+    return editor.user()
 
 
 def are_invalid(words: Iterable[bytes], level: int) -> bool:
@@ -131,101 +130,145 @@ def are_invalid(words: Iterable[bytes], level: int) -> bool:
     return False
 
 
-def applied(user: User, word: bytes, level: int) -> User:
-    """Return a user with one rule applied. Raises InvalidRule."""
-    match word.lower():
-        case b"on":
-            return replace(user, enabled=True)
-        case b"off":
-            return replace(user, enabled=False)
-        case b"nopass":
-            return replace(user, nopass=True, passwords=())
-        case b"skip-sanitize-payload":
-            return replace(user, trusted_payloads=True)
-        case b"sanitize-payload":
-            return replace(user, trusted_payloads=False)
-        case b"resetpass":
-            return replace(user, nopass=False, passwords=())
-        case b"clearselectors":
-            return replace(user, selectors=())
-        case b"reset":
-            return User(user.name)
-    if word[:1] in (b">", b"#"):
-        return _with_password(user, hashed(word[1:]) if word[:1] == b">" else word[1:])
-    if word[:1] in (b"<", b"!"):
-        return _without_password(user, hashed(word[1:]) if word[:1] == b"<" else word[1:])
-    if word[:1] == b"(":
+class UserEditor:
+    """Mutable copy of a user, to which rules are applied one by one.
+
+    A `User` is immutable. If each of 20,000 key patterns made a new one, with a copy of the patterns before
+    it, one ACL SETUSER would block every node for a minute.
+    """
+
+    def __init__(self, user: User, level: int) -> None:
+        self._level = level
+        self._begin_with(user)
+
+    def _begin_with(self, user: User) -> None:
+        self._flags = User(user.name, user.enabled, user.nopass, user.trusted_payloads)
+        self._passwords = dict.fromkeys(user.passwords)
+        self._root = _SelectorEditor(user.root, self._level)
+        self._selectors = list(user.selectors)
+
+    def user(self) -> User:
+        """Return the user with the rules that were applied so far."""
+        return replace(
+            self._flags,
+            passwords=tuple(self._passwords),
+            root=self._root.selector(),
+            selectors=tuple(self._selectors),
+        )
+
+    def apply(self, word: bytes) -> None:
+        """Apply one rule. Raises InvalidRule."""
+        match rule := word.lower():
+            case b"on" | b"off":
+                self._flags = replace(self._flags, enabled=rule == b"on")
+            case b"nopass" | b"resetpass":
+                self._flags = replace(self._flags, nopass=rule == b"nopass")
+                self._passwords = {}
+            case b"skip-sanitize-payload" | b"sanitize-payload":
+                self._flags = replace(self._flags, trusted_payloads=rule == b"skip-sanitize-payload")
+            case b"clearselectors":
+                self._selectors = []
+            case b"reset":
+                self._begin_with(User(self._flags.name))
+            case _ if word[:1] in (b">", b"#"):
+                self._passwords[_password_hash(word)] = None
+                self._flags = replace(self._flags, nopass=False)
+            case _ if word[:1] in (b"<", b"!"):
+                self._remove_password(_password_hash(word))
+            case _ if word[:1] == b"(":
+                self._add_selector(word)
+            case _:
+                self._root.apply(word)
+
+    def _remove_password(self, password: bytes) -> None:
+        if password not in self._passwords:
+            raise InvalidRule(NO_SUCH_PASSWORD)
+        del self._passwords[password]
+
+    def _add_selector(self, word: bytes) -> None:
         if word[-1:] != b")" or len(word) < 2:
             raise InvalidRule(SYNTAX)
-        selector = Selector()
+        editor = _SelectorEditor(Selector(), self._level)
         for inner in split_words(word[1:-1]) or ():
-            selector = _selected(selector, inner, level)
-        return replace(user, selectors=(*user.selectors, selector))
-    return replace(user, root=_selected(user.root, word, level))
+            editor.apply(inner)
+        self._selectors.append(editor.selector())
 
 
-def _with_password(user: User, password: bytes) -> User:
+def _password_hash(word: bytes) -> bytes:
+    """Return the hash of the password that a rule such as `>secret` or `#hash` names. Raises InvalidRule."""
+    password = _as_hash(word)[1:]
     if not _is_hash(password):
         raise InvalidRule(NO_HASH)
-    known = user.passwords if password in user.passwords else (*user.passwords, password)
-    return replace(user, nopass=False, passwords=known)
+    return password
 
 
-def _without_password(user: User, password: bytes) -> User:
-    if not _is_hash(password):
-        raise InvalidRule(NO_HASH)
-    if password not in user.passwords:
-        raise InvalidRule(NO_SUCH_PASSWORD)
-    return replace(user, passwords=tuple(known for known in user.passwords if known != password))
+class _SelectorEditor:
+    """Mutable copy of a selector."""
 
+    def __init__(self, selector: Selector, level: int) -> None:
+        self._level = level
+        self._all_commands = selector.all_commands
+        self._commands = list(selector.commands)
+        """Command rules in the order given, including those that a later rule overrides."""
+        self._all_keys = selector.all_keys
+        self._keys = {pattern: uses for uses, pattern in selector.keys}
+        self._all_channels = selector.all_channels
+        self._channels = dict.fromkeys(selector.channels)
 
-def _selected(selector: Selector, word: bytes, level: int) -> Selector:
-    match word.lower():
-        case b"allkeys" | b"~*":
-            return replace(selector, all_keys=True, keys=())
-        case b"resetkeys":
-            return replace(selector, all_keys=False, keys=())
-        case b"allchannels" | b"&*":
-            return replace(selector, all_channels=True, channels=())
-        case b"resetchannels":
-            return replace(selector, all_channels=False, channels=())
-        case b"allcommands" | b"+@all":
-            return replace(selector, all_commands=True, commands=())
-        case b"nocommands" | b"-@all":
-            return replace(selector, all_commands=False, commands=())
-        case b"alldbs":  # Valkey 9.1 writes this, and every user has all databases
-            return selector
-    if word[:1] in (b"~", b"%"):
-        return _with_keys(selector, word)
-    if word[:1] == b"&":
-        return _with_channel(selector, word[1:])
-    if word[:1] in (b"+", b"-"):
+    def selector(self) -> Selector:
+        return Selector(
+            self._all_commands,
+            _without_overridden(self._commands),
+            self._all_keys,
+            tuple((uses, pattern) for pattern, uses in self._keys.items()),
+            self._all_channels,
+            tuple(self._channels),
+        )
+
+    def apply(self, word: bytes) -> None:
+        match rule := word.lower():
+            case b"allkeys" | b"~*" | b"resetkeys":
+                self._all_keys = rule != b"resetkeys"
+                self._keys = {}
+            case b"allchannels" | b"&*" | b"resetchannels":
+                self._all_channels = rule != b"resetchannels"
+                self._channels = {}
+            case b"allcommands" | b"+@all" | b"nocommands" | b"-@all":
+                self._all_commands = rule in (b"allcommands", b"+@all")
+                self._commands = []
+            case b"alldbs":  # Valkey 9.1 writes this, and every user has all databases
+                pass
+            case _ if word[:1] in (b"~", b"%"):
+                self._add_keys(word)
+            case _ if word[:1] == b"&":
+                self._add_channel(word[1:])
+            case _ if word[:1] in (b"+", b"-"):
+                self._add_command(word, self._level)
+            case _:
+                raise InvalidRule(SYNTAX)
+
+    def _add_keys(self, word: bytes) -> None:
+        if self._all_keys:
+            raise InvalidRule(AFTER_ALL_KEYS)
+        letters, tilde, pattern = word.partition(b"~")
+        letters = letters.upper()
+        if not tilde or letters not in (b"", b"%R", b"%W", b"%RW", b"%WR") or _has_blank(pattern):
+            raise InvalidRule(SYNTAX)
+        uses = READ * (b"R" in letters) | WRITE * (b"W" in letters) if letters else READ | WRITE
+        self._keys[pattern] = self._keys.get(pattern, 0) | uses
+
+    def _add_channel(self, pattern: bytes) -> None:
+        if self._all_channels:
+            raise InvalidRule(AFTER_ALL_CHANNELS)
+        if _has_blank(pattern):
+            raise InvalidRule(SYNTAX)
+        self._channels[pattern] = None
+
+    def _add_command(self, word: bytes, level: int) -> None:
         if not is_absent(word[1:].lower(), level):
             _check_level(word.lower(), level)
             _check_name(word.lower())
-        return replace(selector, commands=_with_command(selector.commands, word.lower()))
-    raise InvalidRule(SYNTAX)
-
-
-def _with_keys(selector: Selector, word: bytes) -> Selector:
-    if selector.all_keys:
-        raise InvalidRule(AFTER_ALL_KEYS)
-    letters, tilde, pattern = word.partition(b"~")
-    letters = letters.upper()
-    if not tilde or letters not in (b"", b"%R", b"%W", b"%RW", b"%WR") or _has_blank(pattern):
-        raise InvalidRule(SYNTAX)
-    uses = READ * (b"R" in letters) | WRITE * (b"W" in letters) if letters else READ | WRITE
-    keys = {known: flags for flags, known in selector.keys}
-    keys[pattern] = keys.get(pattern, 0) | uses
-    return replace(selector, keys=tuple((flags, known) for known, flags in keys.items()))
-
-
-def _with_channel(selector: Selector, pattern: bytes) -> Selector:
-    if selector.all_channels:
-        raise InvalidRule(AFTER_ALL_CHANNELS)
-    if _has_blank(pattern):
-        raise InvalidRule(SYNTAX)
-    return replace(selector, channels=tuple(dict.fromkeys((*selector.channels, pattern))))
+        self._commands.append(word.lower())
 
 
 def level_of(words: Iterable[bytes]) -> int:
@@ -273,11 +316,22 @@ def _check_level(word: bytes, level: int) -> None:
         raise InvalidRule(UNKNOWN)
 
 
-def _with_command(commands: tuple[bytes, ...], word: bytes) -> tuple[bytes, ...]:
-    """Add a rule such as `+get`, `-config|set` or `+@read`, and drop the rules that it overrides by name."""
-    name = word[1:]
-    kept = [known for known in commands if known[1:] != name and not known[1:].startswith(name + b"|")]
-    return (*kept, word)
+def _without_overridden(commands: list[bytes]) -> tuple[bytes, ...]:
+    """Drop the command rules that a later rule overrides by name: `-config` overrides `+config|get`."""
+    # The names form a tree, in which `config|get` is a child of `config`. Each name has a number.
+    numbers: dict[tuple[int, bytes], int] = {}
+    later: set[int] = set()
+    kept = []
+    for word in reversed(commands):
+        number = -1
+        for part in word[1:].split(b"|"):
+            number = numbers.setdefault((number, part), len(numbers))
+            if number in later:
+                break
+        else:
+            later.add(number)
+            kept.append(word)
+    return tuple(reversed(kept))
 
 
 def _check_name(word: bytes) -> None:
