@@ -78,7 +78,7 @@ class BusySignal:
         if (meter := meter_of(frame)) is not None:
             self._reading_client = None
             meter.check_running()
-        elif frame is None or reader is None:
+        elif frame is None or reader is None or self._reads.timer.is_exempt:
             self._reading_client = None
         elif self._is_script_on_loop:
             if self._takes_last_memory(0):
@@ -111,6 +111,8 @@ class BusySignal:
         timer = self._reads.timer
         script = self._runner.context
         reader = reader_of(frame)
+        if timer.is_exempt:
+            reader = None
         if reader is not None and (script is None or self._runner.running is not None):
             self._on_read(frame, reader, used_s)
             return

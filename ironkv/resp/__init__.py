@@ -7,6 +7,7 @@ Read `parser` (requests) and `replies` first. The other files are helpers:
 
     doubles           formats floating-point numbers as Redis does
     inline            parses inline commands, as typed into telnet
+    exec_items        finds the items of a reply to EXEC that arrives in parts
     spans             splits a stream of encoded replies without decoding them
     quoting           makes a client's bytes readable in messages
     keyspace_events   the names and classes of keyspace notifications

@@ -11,15 +11,20 @@ periodic timer for heartbeats. When that timer is overdue, new reads wait until 
 normally gets the full limit. Two kinds of reads cannot wait for the timer, and must share one limit. One kind
 is the reads of one transaction. The other is reads that follow a write in a pipeline, as in SET k v, KEYS *,
 because they run while the write's log entry is being applied.
+
+The reads of a logged transaction are *exempt*, because its writes can no longer be taken back. The leader has
+checked these reads before it logged the transaction (`features.transactions.parts`).
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from typing import Final
 
-from ironkv.errors import CommandError
+from ironkv.errors import LimitExceeded
 from ironkv.replication.group import Group
+from ironkv.resp.replies import Reply
 from ironkv.state.commands.table import Command
 
 BLAMED_SHARE: Final = 0.01
@@ -34,14 +39,14 @@ class ReadOutOfMemory(ReadInterrupted):
     """Aborts a read that has taken the free memory of the machine."""
 
 
-class ReadEnded(CommandError):
+class ReadEnded(LimitExceeded):
     """Reply to a read that has exceeded a limit of time or memory."""
 
 
 class ReadTimer:
     """Time that reads have taken since the last turn of the Raft timer, or in one transaction."""
 
-    __slots__ = ("_group", "_spent_by", "_spent_s", "is_up")
+    __slots__ = ("_group", "_spent_by", "_spent_s", "is_exempt", "is_up")
 
     def __init__(self, group: Group) -> None:
         self._group = group
@@ -50,6 +55,8 @@ class ReadTimer:
         """Seconds by client id and command name."""
         self.is_up = False
         """Whether the reads have reached the limit."""
+        self.is_exempt = False
+        """Whether the running read must be neither refused nor aborted."""
 
     @property
     def is_replaceable(self) -> bool:
@@ -80,8 +87,18 @@ class ReadTimer:
         slow KEYS. So a read is only rejected if the same client has already spent at least 1 % of the limit
         on the same command. Once the reads have taken twice the limit, all of them are rejected.
         """
+        if self.is_exempt:
+            return False
         spent_s = self._spent_by.get((client_id, command.name), 0.0)
         return spent_s >= BLAMED_SHARE * self.limit_s or self.is_overrun
+
+    def exempt(self, read: Callable[[], Reply]) -> Reply:
+        """Run a read that must be neither refused nor aborted, and return its reply."""
+        self.is_exempt = True
+        try:
+            return read()
+        finally:
+            self.is_exempt = False
 
     def restart(self) -> None:
         """Reset the time to 0, because the Raft timer has run."""

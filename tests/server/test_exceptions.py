@@ -149,12 +149,13 @@ def test_failing_trial_of_a_blocked_command_is_its_reply(
     assert (blocked.take(), ask(blocked, "LLEN list")) == ([INTERNAL], [1])
 
 
-def test_failing_estimate_of_a_read_does_not_end_its_transaction(
+def test_failing_dry_run_of_a_read_discards_its_transaction(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ironkv.state.commands.costs.meter.ReadMeter.add", failing(Planted()))
-    got = ask(cluster.leader().client(), "MULTI", "SET a 1", "SMEMBERS set", "SET b 2", "EXEC")
-    assert [str(each) for each in got[-1]] == ["b'OK'", INTERNAL[1:], "b'OK'"]
+    got = ask(cluster.leader().client(), "MULTI", "SET a 1", "KEYS *", "SET b 2", "EXEC", "EXISTS a b")
+    assert got[-2].endswith(INTERNAL[1:])
+    assert got[-1] == 0
 
 
 def test_entry_that_cannot_be_encoded_is_refused(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

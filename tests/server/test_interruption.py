@@ -271,7 +271,11 @@ def test_an_interrupted_read_changes_no_digest_snapshot_or_later_reply(
             cluster.settle()
             captures = Capture(leader.keyspace), Capture(follower.keyspace)
             found = interrupter.ask(client, way, args, draws=draws)
-            assert len(found) == len({*way.split(";")} - {"MULTI", "EXEC"})
+            if isinstance(found, str):  # the dry run of the read was aborted, and the transaction with it
+                found = [found.partition("discarded because of: ")[2]]
+                assert is_ended(found[0])
+            else:
+                assert len(found) == len({*way.split(";")} - {"MULTI", "EXEC"})
             assert not any("internal error" in str(reply) for reply in found)
             if any(map(is_ended, found)):
                 ended.add(name)

@@ -47,7 +47,7 @@ def cluster(make_cluster: Maker) -> Cluster:
 
 
 def ask(client: Client, *commands: str) -> list[Any]:
-    """Return the replies, with `ended` for the error of a long read."""
+    """Return the replies, with `ended` for the error of a long read, and `discarded` for its EXEC."""
     client.send(*commands).node.cluster.advance(600)
     return marked(client.take())  # type: ignore[no-any-return]
 
@@ -55,6 +55,8 @@ def ask(client: Client, *commands: str) -> list[Any]:
 def marked(reply: Any) -> Any:
     if isinstance(reply, list):
         return [*map(marked, reply)]
+    if str(reply).startswith("-EXECABORT") and is_ended(reply.partition(": ")[2]):
+        return "discarded"
     return "ended" if is_ended(reply) else reply
 
 
@@ -63,11 +65,11 @@ def marked(reply: Any) -> Any:
     ("commands", "last"),
     [
         (f"SET a 1;{SLOW};INCR a", [b"OK", "ended", 2]),
-        (f"MULTI;SET a 1;{SLOW};INCR a;GET a;EXEC", [[b"OK", "ended", 2, b"2"]]),
-        (f"MULTI;GET a;EVAL return(redis.call('INCR','a')) 0;{SLOW};GET a;EXEC", [[None, 1, "ended", b"1"]]),
+        (f"MULTI;SET a 1;{SLOW};INCR a;GET a;EXEC;GET a", ["discarded", None]),
+        (f"MULTI;GET a;EVAL return(redis.call('INCR','a')) 0;{SLOW};EXEC;GET a", ["discarded", None]),
     ],
 )
-def test_a_long_read_among_writes_ends_alone(
+def test_a_long_read_ends_its_transaction_but_not_its_pipeline(
     cluster: Cluster,
     leader: VirtualNode,
     monkeypatch: pytest.MonkeyPatch,
@@ -208,7 +210,7 @@ def test_a_script_whose_read_is_ended_changes_nothing(
     ("lines", "reply"),
     [
         (["EVAL return{redis.pcall('SMEMBERS','slow'),1} 0"], "ended"),
-        (["MULTI", "SMEMBERS slow", "EVAL return(1) 0", "EXEC"], ["ended", 1]),
+        (["MULTI", "SMEMBERS slow", "EVAL_RO return(1) 0", "EXEC"], ["ended", 1]),
     ],
     ids=["script", "transaction"],
 )
@@ -272,7 +274,8 @@ def test_medium_reads_of_one_entry_share_the_time_but_spare_other_reads(
     slow.send("MULTI", "SET a 1", *[SLOW] * 50, "INCR a", "EXEC")
     other.send("SET b 1", "GEOPOS b2 a", "GET b")
     cluster.settle()
-    assert marked(slow.take()[-1]) == [b"OK", *[PLACE] * 3, *["ended"] * 47, 2]
+    assert marked(slow.take()[-1]) == "discarded"
+    cluster.advance(600)
     assert other.take() == [b"OK", PLACE, b"1"]
 
 
@@ -295,7 +298,7 @@ def test_medium_reads_of_a_transaction_in_the_script_thread_add_up(
     monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
     cluster.clock.tick_ns = 1_000_000_000  # a read takes three ticks, of which the profile function has half
     replies = ask(cluster.followers()[0].client(), "MULTI", "SET a 1", *[SLOW] * 6, "INCR a", "EXEC")
-    assert replies[-1] == [b"OK", *[PLACE] * 4, "ended", "ended", 2]
+    assert replies[-1] == "discarded"
     with mock.patch.object(clock, "cpu_s", return_value=0.0):
         replies = ask(cluster.followers()[0].client(), "MULTI", "SET a 1", *[SLOW] * 6, "EXEC")
     assert replies[-1] == [b"OK", *[PLACE] * 6], "the wait for a processor does not count"
@@ -350,10 +353,10 @@ def ask_with_signal_in(function: str, client: Client, *commands: str) -> list[An
 
 def test_the_encoding_of_a_large_reply_belongs_to_its_read(leader: VirtualNode) -> None:
     client = leader.client()
-    client.ask("RPUSH l" + " x" * 300)
+    client.ask("RPUSH l" + " x" * 5_000)
     transaction = ("MULTI", "LRANGE l 0 -1", "LPOP l", "EXEC")
-    assert ask_with_signal_in("_append_in_pieces", client, *transaction)[-1] == ["ended", b"x"]
-    assert ask(client, *transaction)[-1] == [[b"x"] * 299, b"x"]
+    assert ask_with_signal_in("_append_in_pieces", client, *transaction)[-1] == "discarded"
+    assert ask(client, *transaction)[-1] == [[b"x"] * 5_000, b"x"]
 
 
 def test_a_reply_that_was_encoded_early_follows_a_later_change_of_protocol(leader: VirtualNode) -> None:

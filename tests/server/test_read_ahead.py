@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.features.limits.spared_replies import PATIENCE_S
 from ironkv.server import read_ahead
 from tests.node.virtual import Client, Cluster, Maker
 
@@ -145,8 +146,8 @@ def test_the_buffers_of_all_clients_are_limited_at_once(cluster: Cluster) -> Non
 
 @pytest.mark.parametrize(
     "data",
-    [FILLER * 4, b"MULTI\r\n" + encode(["SET", "a", VALUE]) * 40, b"*999999\r\n" + b"$0\r\n\r\n" * 90_000],
-    ids=["read ahead", "transaction", "empty arguments"],
+    [FILLER * 4, b"*999999\r\n" + b"$0\r\n\r\n" * 90_000],
+    ids=["read ahead", "empty arguments"],
 )
 def test_every_buffer_counts_for_the_limit(cluster: Cluster, data: bytes) -> None:
     client = cluster.leader().client()
@@ -160,7 +161,7 @@ def test_the_leader_limits_the_replies_for_clients_of_other_nodes(cluster: Clust
     cluster.leader().client().ask("CONFIG SET maxmemory-clients 3mb")
     client = cluster.nodes["node2"].client()
     send_all(client, encode(["INCR", "n"]) + encode(["MGET", *["big"] * 100]))
-    cluster.advance(300)
+    cluster.advance(1000 * PATIENCE_S + 500)
     assert client.transport.aborted
 
 

@@ -16,8 +16,10 @@ from typing import Final, TypeAlias
 
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import QUEUED
-from ironkv.resp.replies import OK
+from ironkv.resp.exec_items import NO_ITEM, ExecItems
+from ironkv.resp.replies import OK, encode
 from ironkv.resp.spans import ReplySplitter
+from ironkv.server.client import Client
 from ironkv.state.commands.arguments import database_index
 from ironkv.state.commands.table import READ, WRITE, Args, Command
 from ironkv.state.commands.transactions import Unlogged
@@ -66,6 +68,21 @@ class ForwardedTransaction:
     """Commands that this node answers, by position. A transaction with any is sent alone."""
     selection: Selection | None = None
     """Reader of the replies to its SELECTs; None without any. Such a transaction is sent alone."""
+    items: ExecItems = field(default_factory=ExecItems)
+    """Position in the leader's reply, for `with_own_replies`."""
+
+    def with_own_replies(self, data: bytes, client: Client) -> bytes:
+        """Return the next bytes of the reply to EXEC, and run the commands of `answered_here` among them."""
+        if not self.answered_here:
+            return data
+        pieces = []
+        for position, wire in self.items.split(data):
+            if (command := self.answered_here.get(position)) is None:
+                pieces.append(wire)
+            else:
+                reply = command.answer(client.clients.group.keyspace.database(0), 0)
+                pieces.append(encode(reply, client.proto))
+        return b"".join(pieces)
 
     @property
     def sent(self) -> list[Args]:
@@ -93,13 +110,11 @@ class Selection:
     through.
     """
 
-    __slots__ = ("_commands", "_splitter", "database", "failures")
+    __slots__ = ("_commands", "_items", "database", "failures")
 
     def __init__(self, commands: list[tuple[Command, Args]]) -> None:
-        self._commands = iter(commands)
-        """Commands whose replies are still to come."""
-        self._splitter: ReplySplitter | None = None
-        """None until the array of replies has begun."""
+        self._commands = commands
+        self._items = ExecItems()
         self.database: int | None = None
         """Index of the last successful SELECT so far; None without one."""
         self.failures: list[tuple[Command, bytes]] = []
@@ -107,24 +122,16 @@ class Selection:
 
     def read(self, data: bytes) -> None:
         """Take the next bytes of the reply to EXEC. The first call must include its whole first line."""
-        if self._splitter is None:
-            if not has_run(data):
-                return
-            self._splitter = ReplySplitter()
-            data = data[data.index(b"\n") + 1 :]
-        for wire, (command, args) in zip(self._splitter.split(data), self._commands, strict=False):
+        for position, wire in self._items.split(data):
+            if position == NO_ITEM:
+                continue
+            command, args = self._commands[position]
             if command.name != "SELECT":
                 continue
             if wire == OK.wire:
                 self.database = database_index(args[1])
             else:
                 self.failures.append((command, wire))
-        self._splitter.take()  # this drops only whole lines, so never a part of an OK
-
-
-def has_run(reply: bytes) -> bool:
-    """Return whether an encoded reply to EXEC is an array. Otherwise it is null (*-1) or an error."""
-    return reply.startswith(b"*") and not reply.startswith(b"*-")
 
 
 class QueuedReplies:

@@ -3,14 +3,18 @@
 Adding up the buffers takes time in proportion to the number of clients, so the node cannot do it for each
 request. Instead, it keeps an estimate of how much the buffers may have grown since it last added them up, and
 adds them up again only when that growth could exceed the limit.
+
+A client that is closed learns neither why, nor which of its requests have run. So most unsent replies do not
+count (`spared_replies`), and a client with a large transaction only loses that transaction.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
 from typing import Final
 
+from ironkv.features.limits.spared_replies import SparedReplies
+from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.request_rules.buffer_limits import eviction_rank
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
@@ -33,6 +37,9 @@ class ClientMemory(Feature):
         super().__init__(server)
         self._clients = server.clients
         self._default = self._traffic = 0
+        self._spared = SparedReplies()
+        self._is_exceeded = False
+        """Whether the buffers exceeded the limit at the last check. A spared client may stall at any time."""
         self.evicted = 0
         """Number of clients that were closed for this limit."""
         self._clients.buffers_grown.subscribe(self._check)
@@ -71,8 +78,20 @@ class ClientMemory(Feature):
 
     def reduce_to(self, size: int) -> None:
         """Close the clients with the largest buffers, until all buffers need at most `size` bytes."""
-        evicted, used = evict(self._clients.all, size)
-        self.evicted += evicted
+        sizes = {client: client.memory for client in self._clients.all}
+        used = sum(sizes.values())
+        spared = {}
+        if used > size:
+            is_default = not self.settings.limits.maxmemory_clients
+            spared = self._spared.among(sizes, self.group.cron.now_s, self.maximum, is_default=is_default)
+            for client, unsent in spared.items():
+                sizes[client] -= unsent
+            evicted, counted = evict(sizes, size)
+            self.evicted += evicted
+            used = counted + sum(spared.values())
+        else:
+            self._spared.forget()
+        self._is_exceeded = bool(spared)
         self._clients.allow_growth(max(self.maximum - used, self.maximum // SLACK))
 
     def sample(self) -> None:
@@ -81,6 +100,8 @@ class ClientMemory(Feature):
         This accounts for small requests and replies, which do not call `Clients.charge_buffer` themselves.
         """
         self._refresh_maximum()
+        if self._is_exceeded:
+            self._clients.allow_growth(-1)
         statistics = self.server.statistics
         before = self._traffic
         self._traffic = PARSED_FACTOR * statistics.bytes_in + statistics.bytes_out
@@ -94,13 +115,13 @@ class ClientMemory(Feature):
         yield "evicted_clients", self.evicted
 
 
-def evict(clients: Iterable[Client], maximum: int) -> tuple[int, int]:
+def evict(sizes: dict[Client, int], maximum: int) -> tuple[int, int]:
     """Close the clients with the largest buffers, until all buffers together need at most `maximum` bytes.
 
-    Clients with CLIENT NO-EVICT or with empty buffers are never closed, and `eviction_rank` orders the
-    others. Return the number of closed clients, and the bytes that the remaining clients' buffers need.
+    `sizes` has the bytes that count for each client. Clients with CLIENT NO-EVICT or with empty buffers are
+    never closed, and `eviction_rank` orders the others. Return the number of closed clients, and the bytes
+    that count afterwards.
     """
-    sizes = {client: client.memory for client in clients}
     used = sum(sizes.values())
     evicted = 0
 
@@ -109,6 +130,13 @@ def evict(clients: Iterable[Client], maximum: int) -> tuple[int, int]:
 
     for client in sorted(sizes, key=rank, reverse=True) if used > maximum else ():
         if used > maximum and sizes[client] and not client.no_evict:
+            queue = client.state(TransactionQueue)
+            if queue is not None and client.authenticated and 2 * queue.bytes > sizes[client]:
+                used -= queue.bytes
+                queue.drop(
+                    "OOM the queued commands exceed maxmemory-clients: split them, or raise the setting"
+                )
+                continue
             if client.authenticated:  # strangers must not be able to fill the log
                 log.warning(
                     "closing client %s: the buffers of all clients together exceed maxmemory-clients",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ironkv.errors import LimitExceeded
 from ironkv.request_rules.refusals import is_relied_on
 from ironkv.server.client import Client
 from ironkv.server.states import Executor, Gate, Verdict
@@ -27,6 +28,7 @@ class TransactionQueue(Gate):
         "changes_users",
         "checked_by",
         "commands",
+        "exceeded",
         "flaw",
         "has_local",
         "has_query",
@@ -56,6 +58,8 @@ class TransactionQueue(Gate):
         """Whether the requests behind EXEC depend on a queued command, such as SELECT."""
         self.flaw = b""
         """Encoded error of the first rejected request, which makes EXEC fail. Empty if there is none."""
+        self.exceeded: LimitExceeded | None = None
+        """Limit for which the queued commands were dropped. EXEC names it."""
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
         return command if command.not_queued else self._enqueue
@@ -77,6 +81,13 @@ class TransactionQueue(Gate):
     def fail(self, error: bytes) -> None:
         """Make EXEC refuse the transaction, because a request has got this encoded error."""
         self.flaw = self.flaw or error
+
+    def drop(self, reason: str) -> None:
+        """Free the queued commands, and make EXEC refuse the transaction for this reason."""
+        self.exceeded = LimitExceeded(reason)
+        self.fail(self.exceeded.wire)
+        self.commands = []
+        self.bytes = 0
 
     @property
     def flags(self) -> str:

@@ -17,11 +17,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ironkv.errors import OUT_OF_MEMORY, CommandError, ReplyError
+from ironkv.errors import OUT_OF_MEMORY, CommandError, LimitExceeded, ReplyError
 from ironkv.features.acl.authorization import Authorizer, Guard
 from ironkv.features.scripts.scripts import Scripts, runs_at_follower
 from ironkv.features.tracking.tracked_client import TrackedClient
-from ironkv.features.transactions.parts import NOT_INSIDE, LocalCommand, Read, Refusal
+from ironkv.features.transactions.parts import NOT_INSIDE, LocalCommand, Read, Refusal, may_read_long
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.watched_keys import KEY_BYTES, Watch, WatchedKeys, Watching
 from ironkv.replication.events import Event
@@ -38,7 +38,7 @@ from ironkv.server.states import Gate, Verdict
 from ironkv.server.writes import FutureReceiver
 from ironkv.state.commands.arguments import database_index
 from ironkv.state.commands.costs.meter import ReadMeter
-from ironkv.state.commands.costs.model import FREE
+from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.named_keys import first_slot
 from ironkv.state.commands.scripting.eval import asks_to_debug
 from ironkv.state.commands.slot_checks import ONE_DATABASE
@@ -238,7 +238,7 @@ class Transactions(Feature):
         """Check a transaction and run it, here or on the leader. Return False if its EXEC must wait."""
         leading = self.group.leading
         if queue.flaw:
-            return self._abort(client, CommandError(f"{ABORTED} previous errors."))
+            return self._abort(client, queue.exceeded or CommandError(f"{ABORTED} previous errors."))
         if queue.bytes > self.settings.limits.client_query_buffer_limit:
             return self._abort(client, CommandError(TOO_LARGE))
         if client.gates[0] is not queue and (objection := _objection_of_gates(client, queue)) is not None:
@@ -311,6 +311,7 @@ class Transactions(Feature):
         is_guarded = guard is not None and guard is not queue.checked_by
         parts: list[Part] = []
         meter = ReadMeter(self._admission.limits)
+        has_writes = WRITE in queue.routes
         for command, args in queue.commands:
             error = self._authorizer.refusal_at_exec(client, command, args) if is_guarded else None
             if error is None and command.route is WRITE and command.is_checked:
@@ -322,7 +323,7 @@ class Transactions(Feature):
                 args[0] = command.wire_name
                 parts.append(args)
             elif command.route is READ:
-                parts.append(Read(server, client, command, args, meter))
+                parts.append(Read(server, client, command, args, meter, has_writes))
             elif command.name == "SELECT":
                 parts += _selection(LocalCommand(server, client, command, args), client, args)
             else:
@@ -341,7 +342,7 @@ class Transactions(Feature):
         is_script = queue.has_script
         if client.in_session:
             is_script |= not item.parts or any(isinstance(part, Unlogged) for part in item.parts)
-        cost = None if is_script else self._admission.estimate(_commands(item.parts, index))
+        cost = _exceeded_limit(item.parts) or (None if is_script else self._estimate(item, queue, index))
         if isinstance(cost, ReplyError):
             self._abort(client, cost)
             return
@@ -377,6 +378,16 @@ class Transactions(Feature):
             group.proposals.count_bytes(owner, queue.bytes)
         if cost is not None:
             self._admission.close_if_full()
+
+    def _estimate(self, item: Transaction, queue: TransactionQueue, index: int) -> Cost | ReplyError | None:
+        """Return `Admission.estimate` of a transaction, with a dry run if its reads may exceed a limit."""
+        commands = _commands(item.parts, index)
+        has_long_reads = READ in queue.routes and may_read_long(self.keyspace, commands)
+        if has_long_reads:
+            for part in item.parts:
+                if isinstance(part, Read):
+                    part.needs_dry_run = True
+        return self._admission.estimate(commands, has_long_reads=has_long_reads)
 
     def _receiver(self, client: Client, queue: TransactionQueue) -> ReplyReceiver:
         """Return the object to which the reply to EXEC is to be delivered.
@@ -548,6 +559,14 @@ def _objection_of_gates(client: Client, queue: TransactionQueue) -> tuple[Gate, 
             verdict = gate.admit(client, command, args)
             if not isinstance(verdict, Command):
                 return gate, verdict
+    return None
+
+
+def _exceeded_limit(parts: list[Part]) -> LimitExceeded | None:
+    """Return the error of a write whose arguments exceed a limit. The other writes must then not run."""
+    for part in parts:
+        if type(part) is Refusal and isinstance(part.error, LimitExceeded):
+            return part.error
     return None
 
 

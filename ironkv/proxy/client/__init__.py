@@ -12,6 +12,7 @@ the files in this order:
     group_sender      sends these requests as a request group
     backend           holds the link, and continues an unanswered request group at the next leader
     responder         passes the replies to the client, and updates the connection state from them
+    exec_outline      keeps what the responder needs of a large reply to EXEC
     reply_counter     counts the replies that can be passed on without being inspected
     connection_state  remembers what the client has set up, such as its user, database and transaction
     link_setup        builds the request that restores this state on a new link

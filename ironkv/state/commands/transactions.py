@@ -46,6 +46,8 @@ class Unlogged:
 
     needs_state = False
     """Whether its reply depends on its position in the transaction."""
+    needs_dry_run = False
+    """Whether the leader must call `dry_run` before it logs the transaction."""
 
     @property
     def publication(self) -> Args | None:
@@ -56,6 +58,10 @@ class Unlogged:
     def retained_keys(self) -> Sequence[bytes]:
         """Keys whose stored strings its reply would keep in memory. A dry run retains these instead."""
         return ()
+
+    def dry_run(self, db: Database, now_ms: int) -> Reply:
+        """Run the command on a draft, without any side effect. Raises Refused if it exceeds a limit."""
+        return None
 
     def early_answer(self, db: Database) -> Reply:
         """Return what a session keeps as its reply, before the transaction is logged."""

@@ -11,6 +11,7 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.features.blocking import pacing
+from ironkv.features.limits.spared_replies import PATIENCE_S
 from ironkv.server.client import Client as ServerClient
 from tests.node.virtual import Client, Cluster, Maker
 
@@ -115,13 +116,12 @@ def test_a_pipeline_of_small_scripts_needs_few_rounds(cluster: Cluster) -> None:
     assert leader.stats.proposals - before <= 4
 
 
-def test_replies_are_counted_while_an_entry_delivers_them(cluster: Cluster) -> None:
+def test_replies_behind_a_write_are_delivered_above_the_limit(cluster: Cluster) -> None:
     leader = cluster.leader()
     leader.client().ask(b"HSET hash f " + VALUE)
-    client = leader.client()  # it would read, but all its replies are computed at once
-    client.ask("INCR n", *["HGET hash f"] * 100)
-    assert client.transport.aborted
-    assert leader.client().ask("GET n") == [b"1"]
+    client = leader.client()  # all its replies are computed at once
+    client.send("INCR n", *["HGET hash f"] * 100)
+    assert read_slowly(cluster, [client], 101) == [1, *[VALUE] * 100]
 
 
 @pytest.mark.parametrize("read", ["GETRANGE big 1 -1", "XRANGE old - +"])
@@ -163,6 +163,7 @@ def test_blocked_clients_that_do_not_read_give_way(cluster: Cluster, command: st
     last.transport.stuck = False
     cluster.advance(pacing.PATIENCE_MS + 10 * pacing.SHORT_PATIENCE_MS)
     assert last.take() == [[[b"s", [[b"1-1", [b"f", VALUE * 3]]]]]]
+    cluster.advance(1000 * PATIENCE_S + 500)
     assert sum(not each.transport.aborted for each in others) * 3 * len(VALUE) <= 20 * MB
 
 

@@ -71,19 +71,25 @@ def test_clients_that_do_not_read_are_closed() -> None:
     assert killed(*fakes) == [False, True]
 
 
+def sizes(*fakes):
+    for fake in fakes:
+        fake.state = lambda kind: None
+    return {fake: fake.memory for fake in fakes}
+
+
 def test_clients_with_the_largest_buffers_are_evicted() -> None:
     fakes = [FakeConnection(unsent=unsent) for unsent in (10, 500, 400)]
     fakes.append(FakeConnection(unsent=600, no_evict=True))
-    assert evict(as_connections(*fakes), 1510) == (0, 1510)
+    assert evict(sizes(*fakes), 1510) == (0, 1510)
     assert killed(*fakes) == [False] * 4
-    assert evict(as_connections(*fakes), 1000) == (2, 610)
+    assert evict(sizes(*fakes), 1000) == (2, 610)
     assert killed(*fakes) == [False, True, True, False]
 
 
 def test_clients_without_buffers_are_not_evicted() -> None:
     """They would be disconnected every second while a client with CLIENT NO-EVICT needs too much."""
     fakes = [FakeConnection(unsent=600, no_evict=True), FakeConnection(), FakeConnection(unsent=5)]
-    assert evict(as_connections(*fakes), 100) == (1, 600)
+    assert evict(sizes(*fakes), 100) == (1, 600)
     assert killed(*fakes) == [False, False, True]
 
 

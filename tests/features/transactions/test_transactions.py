@@ -437,7 +437,7 @@ def test_readwrite_in_a_transaction_ends_stale_reads(leader: VirtualNode) -> Non
 def test_fault_in_a_read_skips_no_write_on_the_leader(
     leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ironkv.state.commands.costs.meter.ReadMeter.add", lambda *_: 1 // 0)
+    monkeypatch.setattr(leader.server.reads, "execute", lambda *_: 1 // 0)
     before, failed, after = leader.client().ask("MULTI", "SET a 1", "KEYS *", "SET b 1", "EXEC")[-1]
     assert (before, after) == (b"OK", b"OK")
     assert "internal error" in str(failed)

@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from ironkv.errors import CommandError
+from ironkv.errors import LimitExceeded
 from ironkv.resp.replies import SHORT, Reply, size_of
 from ironkv.state.commands.costs.model import UNKNOWN
 from ironkv.state.types.write_limits import WriteLimits
@@ -24,7 +24,7 @@ class Limits(Struct):
     """Value of `Keyspace.limits` while a write runs on a draft."""
 
 
-class TooCostly(CommandError):
+class TooCostly(LimitExceeded):
     """A write was refused for the work of its arguments. Nothing was done."""
 
     def __init__(self, work_ns: int, limit_ns: int) -> None:
@@ -49,10 +49,10 @@ class ReadMeter:
         """
 
     def add(self, read: object) -> None:
-        """Add a read before it runs. Raises CommandError if the replies are too large already."""
+        """Add a read before it runs. Raises LimitExceeded if the replies are too large already."""
         self._retained_bytes -= self._retained.pop(id(read), 0)
         if self._retained_bytes > max(self._limits.reply_bytes, RETAINED_FREE):
-            raise CommandError("OOM the replies of this transaction exceed maxmemory-clients: split it")
+            raise LimitExceeded("OOM the replies of this transaction exceed maxmemory-clients: split it")
 
     def retain(self, read: object, reply: Reply) -> None:
         """Add the reply to a read of `add`."""
