@@ -13,6 +13,7 @@ Read the files in this order:
     client          a client's queue of requests, and the order of the replies
     reads           the executor of reads
     writes          the executor of writes
+    noops           answers a write that changes nothing like a read
     admission       the leader's check that a write is within the limits of memory and CPU time
     dry_runs        measures a costly write on a private view of the data before the write is logged
     shortcut        the fast path for GETs, and for pipelines of one write command

@@ -7,22 +7,14 @@ been committed and applied. On a follower, the write is forwarded to the leader 
 Some requests, such as scripts, are not logged as they were sent. The leader first runs them on a *draft*, a
 private copy-on-write view of the data, and logs their *effects*, which are the resulting writes.
 
-A *no-op* is a write that would change nothing, such as SET NX on a lock that another client holds, or RPOP on
-an empty list. The leader answers a no-op from memory without a log entry, just as Redis does not log it. The
-reply is linearizable for the same reason as that of a read: while the leader's lease holds, the state
-contains every acknowledged write.
-
-After a failover, a proxy or follower resends an unanswered request unless the log shows that the request has
-run (`state.machine.receipts`). A no-op may have left no trace in the log, and so may run a second time. That
-is safe, because the first run has changed nothing, and the client has never seen its reply. For the client,
-the request has run only once, at the time of the retry.
+A write that would change nothing, such as RPOP on an empty list, needs no log entry (`server.noops`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from ironkv.errors import CommandError, NotAvailable, ReplyError
+from ironkv.errors import NotAvailable, ReplyError
 from ironkv.replication.writes.barriers import Barriers
 from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.resp import replies
@@ -32,15 +24,13 @@ from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.dry_runs import AwaitingHeadroom, DraftItemMaker, DryRuns
 from ironkv.server.extension_point import ExtensionPoint
+from ironkv.server.noops import Noops
 from ironkv.server.reads import Reads
 from ironkv.server.states import Executor
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.reply_future import ReplyFuture
-from ironkv.state.commands.scripting.redis_call import REPEATED_BY_UNDO
 from ironkv.state.commands.table import Args, Command, find
-from ironkv.state.keyspace.keyspace import ExpiryNotLogged
 from ironkv.state.machine.items import NeedsState, cost_of_size
-from ironkv.system import clock
 
 
 class FutureReceiver(ReplyReceiver):
@@ -125,6 +115,7 @@ class Writes:
         self.admission = admission
         self._barriers = barriers
         self.user_changes = UserChanges(reads)
+        self.noops = Noops(clients.group, reads)
         self.on_draft = ExtensionPoint[DraftItemMaker]("Writes.on_draft")
         """Creates the item for a request that runs on a draft, and is logged as effects.
 
@@ -165,7 +156,7 @@ class Writes:
                 return False
             client.written_name = args[0]
             client.wait_for(self.submit_everywhere(client, [command.wire_name, *args[1:]]))
-        elif len(args) >= command.noop_args_min and self.answer_noops(client, command, requests):
+        elif len(args) >= command.noop_args_min and self.noops.answer(client, command, requests):
             pass
         elif self._group.write_refusal is not None:
             self._refuse(client, command, args, self._group.write_refusal)
@@ -233,49 +224,6 @@ class Writes:
         cost = cost_of_size(replies.size_of(args)) + Cost(needs_dry_run=find(args).needs_dry_run(args))
         self._group.submit(owner, [args], cost, client.db_index)
         return self.beyond_group.current(args, self._barriers.everywhere(owner.future))
-
-    def may_skip_log(self, client: Client) -> bool:
-        """Return whether the applied state is current enough to tell if the client's write is a no-op."""
-        if client.pending:  # after LPUSH q a in the same pipeline, RPOP q must find the element
-            return False
-        if self._group.keyspace.upstream is not None:  # during a migration, every write gets READONLY
-            return False
-        return self._group.has_lease()
-
-    def answer_noops(self, client: Client, command: Command, requests: list[Args]) -> int:
-        """Answer the no-ops at the start of a list of admitted writes, and return how many there were."""
-        check = command.noop_check
-        if check is None or not self.may_skip_log(client):
-            return 0
-        keyspace = self._group.keyspace
-        database = keyspace.database(client.db_index)
-        hits = keyspace.counters.hits
-        misses = keyspace.counters.misses
-        began = clock.stopwatch_ns()
-        try:
-            answers = check(database, requests)
-        except (CommandError, ExpiryNotLogged):  # log the write, so that applying it gives the answer
-            return 0
-        except Exception as error:  # the check is only an optimization, so the write can go on
-            self._group.scheduler.report(check, error)
-            return 0
-        finally:
-            # The counters of hits and misses are for reads only.
-            keyspace.counters.hits = hits
-            keyspace.counters.misses = misses
-        count = len(answers)
-        if not count:
-            return 0
-        if self._group.persistence.undo_point.flush is not None and REPEATED_BY_UNDO in command.own_traits:
-            return 0
-        command.usage.took(clock.stopwatch_ns() - began, count)
-        # A session's recorder, the audit log and CLIENT REPLY must see the replies one by one.
-        if count > 1 and not client.is_intercepted and answers.count(answers[0]) == count:
-            client.answer_encoded(replies.encode(answers[0], client.proto) * count)
-        else:
-            for reply in answers:
-                client.answer(reply)
-        return count
 
     def not_leader(self, client: Client, command: Command, args: Args) -> NotAvailable:
         """Return the error that tells a client where to send this request."""

@@ -110,7 +110,7 @@ PLANTS = (
     ),
     Plant(
         "undo point: a DEL of a flushed key is not logged, so the undo brings the key back",
-        "server/writes.py",
+        "server/noops.py",
         "REPEATED_BY_UNDO in command.own_traits",
         "False",
         UNDO_POINT,

@@ -95,7 +95,7 @@ def _is_nothing(reply: object) -> bool:
 def _without_noops(items: list[Logged], operations: list[Operation]) -> tuple[list[Logged], list[Operation]]:
     """Return the items and the operations with the same words, except those that have found nothing.
 
-    The leader logs an RPOP of an empty list only sometimes, for example without a lease. If clients have got
+    The leader logs an RPOP of an empty list only sometimes, such as behind another write. If clients have got
     null three times and the log has one such RPOP, nothing tells whose it is. So all three are judged like
     reads, and the item is left out of the replay. IronKV's own state machine says which items have found
     nothing. If it is wrong, Redis disagrees with a reply or with the final state.

@@ -15,7 +15,7 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.features.memory import machine_memory
 from ironkv.resp.replies import Reply
-from ironkv.server.writes import Writes
+from ironkv.server.noops import Noops
 from ironkv.state.commands.costs.meter import Limits
 from ironkv.state.commands.costs.write_meter import Interrupted, Refused, WriteMeter
 from ironkv.state.commands.table import TABLE, Args, find
@@ -85,7 +85,7 @@ def test_faulty_write_is_never_logged(
             patch.setattr(row, "handler", faulty(node, fault))
             patch.setattr(row, "small_form", None)
             # The keys are missing, so a pop would otherwise be answered or blocked without its handler.
-            patch.setattr(Writes, "may_skip_log", lambda writes, client: False)
+            patch.setattr(Noops, "may_skip_log", lambda noops, client: False)
             client = node.client().raw(b"".join(map(encode, WAYS[way](requests[row]))))
             other.raw(encode(INNOCENT))
             cluster.advance(30)

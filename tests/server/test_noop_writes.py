@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -24,9 +25,15 @@ ON_MISSING_KEYS = [
 WAYS = ["direct", "follower", "proxy"]
 
 
-def _connect(make_cluster: Maker, way: str, reads: str = "lease") -> tuple[Cluster, Any]:
+@pytest.fixture(params=["lease", "read_index"])
+def make_cluster(make_cluster: Maker, request: pytest.FixtureRequest) -> Maker:
+    """Run each test in both read modes, which follow the same rules."""
+    return partial(make_cluster, reads=request.param)
+
+
+def _connect(make_cluster: Maker, way: str) -> tuple[Cluster, Any]:
     """Return a cluster that node1 leads, and a client that has set the key `held`."""
-    cluster = make_cluster(on_follower_write="forward", reads=reads).boot()
+    cluster = make_cluster(on_follower_write="forward").boot()
     cluster.elect("node1")
     client: Any
     if way == "proxy":
@@ -69,14 +76,6 @@ def test_no_ops_have_no_entry_on_any_way(make_cluster: Maker, way: str) -> None:
         assert client.ask(*[line] * 5) == [reply] * 5, line
     assert client.ask("RPOP a", "GET held", "del a", "expire a 5") == [None, b"me", 0, 0]
     assert entries() == 0
-
-
-@pytest.mark.parametrize("way", WAYS)
-def test_no_ops_are_logged_without_a_lease(make_cluster: Maker, way: str) -> None:
-    cluster, client = _connect(make_cluster, way, reads="read_index")
-    entries = _entry_counter(cluster)
-    assert client.ask("SET held you NX") + client.ask("RPOP a") + client.ask("DEL a") == [None, None, 0]
-    assert entries() == 3
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -125,13 +124,13 @@ def test_a_job_for_a_waiting_worker_costs_one_entry(make_cluster: Maker, way: st
 
 def test_a_worker_gets_a_job_that_was_in_flight_when_it_began_to_wait(make_cluster: Maker) -> None:
     cluster, worker = _connect(make_cluster, "direct")
-    cluster.isolate("node1")
+    cluster.automatic_disk = False
     producer = cluster.leader().client().send("LPUSH a job")
     cluster.settle()
     worker.send("BRPOP a 0")
     cluster.settle()
     assert worker.connection.blocked
-    cluster.heal()
+    cluster.automatic_disk = True
     cluster.advance(200)
     assert (producer.take(), worker.take()) == ([1], [[b"a", b"job"]])
 
@@ -193,8 +192,8 @@ def test_noop_writes_are_not_logged(make_cluster: Maker) -> None:
     assert client.ask("SADD set c", "SCARD set", "GET lock", "GET flag") == [1, 3, b"me", b"1"]
 
 
-def test_noop_writes_at_the_head_of_a_pipeline_are_not_logged(make_cluster: Maker) -> None:
-    leader = make_cluster().boot().elect()
+def test_a_lease_spares_the_log_the_no_ops_at_the_head_of_a_pipeline(make_cluster: Maker) -> None:
+    leader = make_cluster(reads="lease").boot().elect()
     client = leader.client()
     assert client.ask("SADD set a b", "SETNX flag 1") == [2, 1]
     logged = leader.driver.proposals.stats.batches

@@ -123,14 +123,19 @@ class Blocking(Feature, Observer):
         if is_abandoned(client, command, args):
             client.close_while_blocked()
             return True
+        waiter = Waiter(self, client, command, args)
+        finds_nothing = self._finds_nothing(waiter)
+        noops = self.server.writes.noops
+        if finds_nothing and not noops.is_confirmed(client):  # a newer leader may have filled the keys
+            noops.wait_for_round(client, [args], [])
+            return True
         client.written_name = args[0]
         args[0] = command.wire_name
-        waiter = Waiter(self, client, command, args)
-        self._block(waiter, max_ms, try_it=not self._finds_nothing(waiter))
+        self._block(waiter, max_ms, try_it=not finds_nothing)
         return True
 
     def _finds_nothing(self, waiter: Waiter) -> bool:
-        """Return whether the keys are certainly missing, so that the first attempt need not be logged.
+        """Return whether the keys are missing, so that the first attempt need not be logged.
 
         Another client's uncommitted write may still fill one of the keys. Skipping is still safe, because the
         waiter gets an attempt when that write has been applied.
@@ -138,7 +143,7 @@ class Blocking(Feature, Observer):
         if waiter.type_name == b"stream":  # without its stream, XREADGROUP is an error
             return False
         database = self.keyspace.database(waiter.database)
-        return are_missing(database, waiter.keys) and self.server.writes.may_skip_log(waiter.client)
+        return are_missing(database, waiter.keys) and self.server.writes.noops.may_skip_log(waiter.client)
 
     def _run_read(self, client: Client, command: Command, args: Args) -> bool:
         """Run XREAD, and wait for new stream entries if there are none. This is an `Executor`."""

@@ -89,9 +89,8 @@ class Scripts(Feature):
 
     def _run_writing(self, client: Client, command: Command, args: Args) -> bool:
         """Run EVAL, EVALSHA or FCALL. A script with the flag `no-writes` runs as a read if it can."""
-        if not client.pending and needs_no_log(self.keyspace, command, args) and self.group.has_lease():
-            client.is_current = True
-            return self._run_read_only(client, command, args)
+        if not client.pending and self.group.leading and needs_no_log(self.keyspace, command, args):
+            return self.server.reads.is_exact_for(client) and self._run_read_only(client, command, args)
         if not self.group.leading and runs_at_follower(client, command, args):
             return self._run_at_follower(client, command, args)
         if client.pending:

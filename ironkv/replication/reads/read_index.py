@@ -4,6 +4,10 @@ In a ReadIndex *round*, the leader confirms with a majority that it still leads,
 index. Once this node has applied that index, its state has every write that was acknowledged before the round
 began. All readers that are waiting when a round starts share that round.
 
+A round costs the nodes as much CPU time as several GETs. So under load, the leader *gathers* readers: it
+starts the next round only when as many readers wait as it had when the last round ended, or after `GATHER_S`.
+Most clients send their next request as soon as they get a reply, so that number is usually reached.
+
 Both steps can hang: the leader may never get the request, and a follower with a full disk never reaches the
 index. So a round fails after a timeout, which does not run while a slow link is making progress.
 """
@@ -12,12 +16,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import partial
 from math import inf
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from ironkv.raft.core import RaftCore
-from ironkv.raft.messages import ReadGrant
+from ironkv.raft.messages import LEADER, ReadGrant
+from ironkv.replication.scheduler import Scheduler
 from ironkv.system import clock
+
+GATHER_S: Final = 0.001
+"""Seconds from the start of a round for which the leader may gather readers for the next round."""
+GATHER_FROM: Final = 8
+"""Number of simultaneous readers from which the leader gathers. Fewer readers never wait for each other."""
 
 Reader: TypeAlias = Callable[[bool], None]
 """Called at the end of a round: with True if the state is current, with False if that is not known."""
@@ -43,7 +54,10 @@ def mode_of(setting: str) -> str:
 class ReadIndexQueue:
     """Queue of readers, grouped by ReadIndex round."""
 
-    def __init__(self, timeout_ms: float) -> None:
+    def __init__(self, timeout_ms: float, scheduler: Scheduler, wake: Callable[[], None]) -> None:
+        """Create an empty queue. `wake` must make the driver look at `is_due` soon."""
+        self._scheduler = scheduler
+        self._wake = wake
         self._timeout_ms = timeout_ms
         self._paused_ms = 0.0
         """Total time for which the event loop was blocked. Deadlines are monotonic times without it."""
@@ -58,13 +72,41 @@ class ReadIndexQueue:
         """Confirmed rounds: the index that must be applied before the readers read, the deadline, readers."""
         self._missed_index = 0
         """Highest granted index that this node has failed to apply in time."""
+        self._expected = 0
+        """Number of readers in the queue when the last round was confirmed, or in a larger round since."""
+        self._is_gathering = False
+
+    def add(self, reader: Reader) -> None:
+        """Call `reader` at the end of the next round. The driver flushes any replies after that call."""
+        self.waiting.append(reader)
+        if not self._is_gathering or len(self.waiting) == self._expected:
+            self._wake()
+
+    @property
+    def is_due(self) -> bool:
+        """Whether the readers in `waiting` should get their round now."""
+        return not self._is_gathering or len(self.waiting) >= self._expected
+
+    def stop_gathering(self) -> None:
+        """Let the next round start without waiting for more readers."""
+        self._is_gathering = False
+        if self.waiting:
+            self._wake()
+
+    def _on_gathering_timeout(self, round_id: int) -> None:
+        if round_id == self._next_id:  # otherwise that round has started already
+            self.stop_gathering()
 
     def start(self, core: RaftCore, now: float) -> None:
         """Start a round for all waiting readers."""
+        self._expected = max(self._expected, len(self.waiting))
         self._asked[self._next_id] = now - self._paused_ms + self._timeout_ms, self.waiting
         self.waiting = []
         core.read(self._next_id, now)
         self._next_id += 1
+        self._is_gathering = self._expected >= GATHER_FROM and core.role is LEADER
+        if self._is_gathering:
+            self._scheduler.call_later(GATHER_S, partial(self._on_gathering_timeout, self._next_id))
 
     def end(self, grants: Iterable[ReadGrant]) -> None:
         """Handle completed rounds. A round that failed has no index."""
@@ -80,6 +122,11 @@ class ReadIndexQueue:
         """Call the readers of each round whose index is not above `applied`."""
         ready = [readers for index, _, readers in self.granted if index <= applied]
         self.granted = [granted for granted in self.granted if granted[0] > applied]
+        if ready:
+            later = [readers for _, readers in self._asked.values()]
+            self._expected = sum(map(len, [*ready, *later, self.waiting]))
+            if self._expected < GATHER_FROM:
+                self.stop_gathering()
         for readers in ready:
             for reader in readers:
                 reader(True)

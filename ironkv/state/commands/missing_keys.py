@@ -1,6 +1,6 @@
 """Recognizes writes that change nothing because their keys are missing, such as RPOP of an empty queue.
 
-`server.writes` answers such a request like a read, without a log entry. The command's own handler cannot
+`server.noops` answers such a request like a read, without a log entry. The command's own handler cannot
 supply the reply, because write handlers must run only while a log entry is applied. So this module duplicates
 those replies, and a test compares the two for every command.
 

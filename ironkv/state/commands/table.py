@@ -369,7 +369,7 @@ class Command(Traits):
         )
         """WRITE: memory in bytes of a key or a deadline that it creates, without the arguments."""
         self.noop_check: NoopCheck | None = None
-        """WRITE: finds no-op writes (`server.writes`)."""
+        """WRITE: finds no-op writes (`server.noops`)."""
         self.noop_args_min = NEVER
         """Minimum number of arguments of a no-op write, with the name."""
 

@@ -1,0 +1,57 @@
+"""Planted bugs in the requests that wait for a ReadIndex round (`tools/mutate`)."""
+
+from tests.mutation.plant import Plant
+
+ROUNDS = ("tests/server/test_read_rounds.py",)
+
+PLANTS = (
+    Plant(
+        "rounds: the next leader's round confirms the reply to a no-op",
+        "server/noops.py",
+        "if not (group.leading and group.driver.core.term == term):",
+        "if False:",
+        ROUNDS,
+    ),
+    Plant(
+        "rounds: a new leader finds a no-op before it has applied the earlier terms",
+        "replication/group.py",
+        " and driver.applied_term == core.term",
+        "",
+        ROUNDS,
+    ),
+    Plant(
+        "rounds: the round of a no-op confirms later requests",
+        "server/noops.py",
+        "            if behind:\n                self._reads.end_round(client, behind,",
+        "            if client.queued:\n                self._reads.end_round(client, client.queued,",
+        ROUNDS,
+    ),
+    Plant(
+        "rounds: a client stays confirmed after its turn",
+        "server/loop.py",
+        "        client.is_confirmed = False\n",
+        "",
+        ROUNDS,
+    ),
+    Plant(
+        "rounds: a blocking pop times out without a round",
+        "features/blocking/blocking.py",
+        "if finds_nothing and not noops.is_confirmed(client):",
+        "if False:",
+        (*ROUNDS, "tests/server/test_noop_writes.py"),
+    ),
+    Plant(
+        "rounds: the shortcut answers a GET after a failed round",
+        "server/shortcut.py",
+        "if is_current and passes",
+        "if passes",
+        ROUNDS,
+    ),
+    Plant(
+        "rounds: a guest with the clock source tsc uses a lease",
+        "system/clock.py",
+        ' or "hypervisor" in flags',
+        "",
+        ("tests/replication/test_linearizable_reads.py",),
+    ),
+)
