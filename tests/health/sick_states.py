@@ -348,7 +348,7 @@ def paused_writes(directory: Path) -> Iterator[Node]:
 
 @sick("error", "scripts", "SCRIPT KILL")
 def endless_script(directory: Path) -> Iterator[Node]:
-    with healthy(directory, 1, limits={"busy_reply_threshold": 100}) as cluster:
+    with healthy(directory, 1) as cluster:
         node = cluster.nodes[0]
         with socket.create_connection((node.host, node.port)) as client:
             client.sendall(b'EVAL "while true do end" 0\r\n')

@@ -139,7 +139,7 @@ def _report(directory: Path) -> bool:
     faults = Counter(event["family"] for event in recording.of_kind(FAULT))
     print(f"\noperations and faults: {dict(faults)}; moves: {len(recording.of_kind(MOVE))}")
     errors = Counter(event["is_strict"] for event in recording.events if "error" in event)
-    print(f"errors of clients: {errors[True]} while only BUSY is allowed, {errors[False]} in other phases")
+    print(f"errors of clients: {errors[True]} while none is allowed, {errors[False]} in other phases")
     if recording.samples:
         (directory / "plot.svg").write_text(plot.draw(recording))
         if recording.events[0]["is_steady"]:

@@ -324,14 +324,13 @@ class Visits(WebPart):
         self._visits = Tally()
 
     def take_turn(self, client: redis.Redis) -> None:
-        busy_errors = self._recorder.busy_errors
         sent_at = clock.boot_s()
         self._visits.sent += 1
         visits = client.incr("visits")
         self._visits.acknowledged += 1
         self._visits.check(visits, "the number of visits")
         waited_s = clock.boot_s() - sent_at
-        if waited_s > self.WAIT_MAX_S and self._recorder.busy_errors == busy_errors:
+        if waited_s > self.WAIT_MAX_S and self._recorder.script_ends_at < sent_at:
             raise InDoubt(f"a write has taken {waited_s:.1f} s")
 
 

@@ -57,8 +57,6 @@ class CarelessClient:
             failure = failure_of([error])
             if isinstance(failure, Violation):
                 raise failure from error
-            if str(error).startswith("BUSY"):  # a script has outlived its connection
-                deployment.tell_nodes("SCRIPT", "KILL")
             return False
         return True
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from tests.long_run import programs
 from tests.long_run.clients import LIMIT_S, InDoubt, start_thread
-from tests.long_run.recording import LONG_SCRIPT, Recorder
+from tests.long_run.recording import Recorder
 from tests.programs import NODE, ROOT
 
 MODULES: Final = ROOT / "tests/clients/node/node_modules"
@@ -37,8 +37,6 @@ class LibraryProcess:
     ) -> None:
         path = Path(programs.__file__).with_name(file)
         self.name = f"the {role} of {path.stem}"
-        self.has_met_long_script = False
-        """Whether the program has got BUSY."""
         self._is_closing = False
         self._recorder = recorder
         self._on_done = on_done
@@ -70,7 +68,6 @@ class LibraryProcess:
             elif "error" in message:
                 if self._is_closing and _RQ_STOPS in message["error"]:
                     continue
-                self.has_met_long_script |= bool(LONG_SCRIPT.search(message["error"]))
                 self._recorder.error(self.name, message["error"])
                 self._on_error(message["error"])
             else:

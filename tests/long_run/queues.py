@@ -11,10 +11,11 @@ from functools import partial
 from random import Random
 from typing import Any, Final, NamedTuple
 
+from ironkv.system import clock
 from ironkv.testing import wait_for
 from tests.long_run.clients import LIMIT_S, InDoubt
 from tests.long_run.library import LibraryProcess
-from tests.long_run.recording import LONG_SCRIPT, NOTE, Recorder
+from tests.long_run.recording import NOTE, Recorder
 
 BATCH: Final = 100
 REST_S: Final = 0.5
@@ -26,14 +27,10 @@ LOST_AFTER_S: Final = 90.0
 
 They count from the end of a long script, during which no worker can make progress.
 """
-LOST: Final = "lost"
-REPEATED: Final = "repeated"
 NEAR_JOBS: Final = 2 * BATCH
 """Most jobs between the newest finished job and a job in a worker's hand. A batch arrives in any order."""
 REPEAT_WITHIN_S: Final = 1_200.0
 """Seconds in which a job that an error has hit runs again. RQ looks for such jobs every ten minutes."""
-VISIBILITY_TIMEOUT_S: Final = 3_600.0
-"""Celery's `visibility_timeout` in docs/guides/celery.md."""
 KEPT_JOBS: Final = 100
 """Completed jobs that BullMQ keeps when it removes the others."""
 
@@ -44,12 +41,8 @@ class QueueLibrary(NamedTuple):
     workers: int
     in_hand: int
     """Most jobs that one error of a worker can affect."""
-    drops_jobs: bool = False
-    """Whether the job of a worker that exits after BUSY may return only after minutes, on Redis as well."""
     repeats_after: tuple[str, ...] = ()
     """Words in the errors of an outage after which the library runs the job in hand again, by design."""
-    reserves_s: float = 0.0
-    """Seconds for which a job stays reserved if its acknowledgement gets BUSY. The job then runs again."""
     keeps_completed: bool = False
     is_slow: bool = False
     """Whether the workers may need more than the run for a backlog, because a job takes many round trips."""
@@ -63,13 +56,12 @@ LIBRARIES: Final = (
     QueueLibrary(
         "BullMQ", "bullmq_jobs.cjs", workers=1, in_hand=1, repeats_after=EXPIRED_LOCK, keeps_completed=True
     ),
-    QueueLibrary("RQ", "rq_jobs.py", workers=8, in_hand=1, drops_jobs=True, is_slow=True),
+    QueueLibrary("RQ", "rq_jobs.py", workers=8, in_hand=1, is_slow=True),
     QueueLibrary(
-        "Celery", "celery_jobs.py", workers=4, in_hand=2, repeats_after=LOST_SUBSCRIPTION, drops_jobs=True,
-        reserves_s=VISIBILITY_TIMEOUT_S, is_slow=True,
+        "Celery", "celery_jobs.py", workers=4, in_hand=2, repeats_after=LOST_SUBSCRIPTION, is_slow=True
     ),
     QueueLibrary("the stream", "stream_jobs.py", workers=1, in_hand=100),
-)  # fmt: skip
+)
 
 
 def payload_of(number: int) -> str:
@@ -84,12 +76,11 @@ def payload_of(number: int) -> str:
 
 
 class Excuse(NamedTuple):
-    """Allows one of `jobs` to be `LOST` or `REPEATED`, because a worker had it in hand at an error.
+    """Allows one of `jobs` to run twice, because a worker had it in hand at an error.
 
     The error does not name the job, so `jobs` has those that were at the head of the queue at that moment.
     """
 
-    fate: str
     jobs: range
     expires_at: float
 
@@ -127,7 +118,7 @@ class JobLedger:
             if number >= len(self._is_done) or payload != payload_of(number):
                 self._recorder.violation(f"{name} has run a job that nobody has sent: {payload:.100}")
             elif self._is_done[number]:
-                self._report(f"{name} has run job {number} twice", REPEATED, [number])
+                self._report_repeat(number)
             else:
                 self._is_done[number] = True
                 self.waiting.discard(number)
@@ -137,46 +128,39 @@ class JobLedger:
     def note_error_of_worker(self, text: str) -> None:
         """Excuse the jobs in the hand of a worker, if this error would cost them on Redis, too."""
         library = self._library
-        is_busy = bool(LONG_SCRIPT.search(text))
         with self._lock:
             newest = self._newest_done
             jobs = range(newest - NEAR_JOBS, min(newest + NEAR_JOBS, len(self._is_done)))
-            if is_busy and library.drops_jobs:
-                # A loss shows only when the backlog is closed, so that is when this excuse expires.
-                self._excuses += [Excuse(LOST, jobs, math.inf)] * library.in_hand
-            if is_busy and library.reserves_s:
-                # Celery puts the job at the head of the queue, so a backlog does not delay it.
-                expires_at = self._clock() + library.reserves_s + REPEAT_WITHIN_S
-                self._excuses += [Excuse(REPEATED, jobs, expires_at)] * library.in_hand
-            elif is_busy or any(words in text for words in library.repeats_after):
-                # RQ puts the job at the end of the queue, so the time counts from the end of a backlog.
+            if any(words in text for words in library.repeats_after):
+                # The job may go to the end of the queue, so the time counts from the end of a backlog.
                 has_backlog = len(self.waiting) > NEAR_JOBS
                 expires_at = math.inf if has_backlog else self._clock() + REPEAT_WITHIN_S
-                self._excuses += [Excuse(REPEATED, jobs, expires_at)] * library.in_hand
+                self._excuses += [Excuse(jobs, expires_at)] * library.in_hand
 
     def close_backlog(self) -> None:
         """Report the jobs that still wait as lost, and let the excuses of this backlog expire."""
         with self._lock:
             if lost := sorted(self.waiting):
-                text = f"{self._library.name} has lost {len(lost)} jobs, such as {lost[:10]}"
-                self._report(text, LOST, lost)
+                self._recorder.violation(
+                    f"{self._library.name} has lost {len(lost)} jobs, such as {lost[:10]}"
+                )
             self.waiting.clear()
             latest = self._clock() + REPEAT_WITHIN_S
             self._excuses = [
                 each._replace(expires_at=latest) if math.isinf(each.expires_at) else each
                 for each in self._excuses
-                if each.fate != LOST
             ]
 
-    def _report(self, text: str, fate: str, jobs: Sequence[int]) -> None:
-        if all(self._use_excuse(fate, job) for job in jobs):
+    def _report_repeat(self, job: int) -> None:
+        text = f"{self._library.name} has run job {job} twice"
+        if self._use_excuse(job):
             self._recorder.event(NOTE, f"{text}, after an error of its worker")
         else:
             self._recorder.violation(text)
 
-    def _use_excuse(self, fate: str, job: int) -> bool:
+    def _use_excuse(self, job: int) -> bool:
         for excuse in self._excuses:
-            if excuse.fate == fate and job in excuse.jobs and self._clock() < excuse.expires_at:
+            if job in excuse.jobs and self._clock() < excuse.expires_at:
                 self._excuses.remove(excuse)
                 return True
         return False
@@ -223,14 +207,14 @@ class JobQueue:
                     wait_for(first_job, f"{self.name} finishes a job", LIMIT_S, 0.2)
                 self._drain(hurry_at)
             if left := len(self.ledger.waiting):
-                with maintenance:
+                with maintenance, self._recorder.long_script():
                     self._recorder.event(NOTE, f"{self.name} finishes {left:,} jobs in bulk")
                     producer.call("finish_in_bulk", limit_s=LIMIT_S + left / 100)
                 self.ledger.close_backlog()
             self._recorder.event(NOTE, f"the backlog of {self.name} has drained")
             with self._running_workers(1):
                 if library.keeps_completed:
-                    with maintenance:
+                    with maintenance, self._recorder.long_script():
                         self._trim(producer)
                 self.has_drained = True
                 self._trickle(producer, over)
@@ -276,12 +260,12 @@ class JobQueue:
         deadline = time.monotonic() + LOST_AFTER_S
         while ledger.waiting and time.monotonic() < deadline:
             done = ledger.done
-            busy_errors = self._recorder.busy_errors
+            began = clock.boot_s()
             if done >= enough and time.monotonic() > hurry_at:
                 return
             time.sleep(REST_S)
             self._restart_ended_workers()
-            if ledger.done > done or self._recorder.busy_errors > busy_errors:
+            if ledger.done > done or self._recorder.script_ends_at > began:
                 deadline = time.monotonic() + LOST_AFTER_S
         ledger.close_backlog()
 
@@ -318,10 +302,9 @@ class JobQueue:
                 worker.close()
 
     def _restart_ended_workers(self) -> None:
-        """Replace the workers that have exited. Only BUSY excuses an exit, as RQ and Celery do on Redis."""
+        """Report and replace the workers that have exited."""
         for place, worker in enumerate(self._workers):
             if worker.has_ended:
-                if not worker.has_met_long_script:
-                    self._recorder.violation(f"{worker.name} has exited")
+                self._recorder.violation(f"{worker.name} has exited")
                 worker.close()
                 self._workers[place] = self._start_worker()

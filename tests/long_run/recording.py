@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import json
-import re
+import math
 import sys
 import threading
 import time
@@ -34,9 +34,6 @@ FAULTS_BEGIN: Final = "the outages begin"
 FAULTS_END: Final = "the outages end"
 COMPLETE: Final = "all checks are done"
 
-LONG_SCRIPT: Final = re.compile(r"\bBUSY \w+ is busy running a script")
-"""The one error that Redis, too, gives to these clients."""
-
 
 class Recorder:
     """Writer of the files. Any thread may use it."""
@@ -46,8 +43,8 @@ class Recorder:
         self.violations = 0
         self.is_strict = False
         """Whether an error of a client is a violation."""
-        self.busy_errors = 0
-        """Number of `LONG_SCRIPT` errors so far."""
+        self.script_ends_at = -math.inf
+        """Monotonic time at which the last `long_script` has ended; infinite while one runs."""
         self._forbidden_errors: Counter[str] = Counter()
         (directory / SAMPLES).touch()
         self._began = clock.boot_s()
@@ -71,19 +68,26 @@ class Recorder:
 
     @contextlib.contextmanager
     def strict(self) -> Iterator[None]:
-        """Allow no error but `LONG_SCRIPT` during the block."""
+        """Allow no error during the block."""
         self.is_strict = True
         try:
             yield
         finally:
             self.is_strict = False
 
+    @contextlib.contextmanager
+    def long_script(self) -> Iterator[None]:
+        """Record that the block runs a script which makes all other clients wait."""
+        self.script_ends_at = math.inf
+        try:
+            yield
+        finally:
+            self.script_ends_at = clock.boot_s()
+
     def error(self, client: str, text: str) -> None:
         """Record an error that a client has got. Of its forbidden ones, only the first five are printed."""
         kind = DETAIL
-        if LONG_SCRIPT.search(text):
-            self.busy_errors += 1
-        elif self.is_strict:
+        if self.is_strict:
             self._forbidden_errors[client] += 1
             if self._forbidden_errors[client] <= 5:
                 kind = VIOLATION

@@ -18,9 +18,7 @@ from tests.long_run.clocks import STEP_S, Clocks
 from tests.long_run.queues import (
     LIBRARIES,
     LOST_AFTER_S,
-    LOST_SUBSCRIPTION,
     REPEAT_WITHIN_S,
-    VISIBILITY_TIMEOUT_S,
     JobLedger,
     JobQueue,
 )
@@ -40,14 +38,13 @@ def recorder(tmp_path: Path) -> Recorder:
 @pytest.mark.parametrize(
     ("error", "violations"),
     [
-        (BUSY, 0),
-        ("BUSY a script is running", 1),
+        (BUSY, 1),
         ("CLUSTERDOWN no leader", 1),
         ("OOM command not allowed", 1),
         ("Timeout reading from socket", 1),
     ],
 )
-def test_the_month_allows_only_busy(recorder: Recorder, error: str, violations: int) -> None:
+def test_the_month_allows_no_error(recorder: Recorder, error: str, violations: int) -> None:
     with recorder.strict():
         recorder.error("a client", error)
     recorder.error("a client", error)
@@ -64,11 +61,13 @@ def test_a_job_that_waits_for_a_long_script_is_not_lost(recorder: Recorder, is_b
     def sleep(seconds: float) -> None:
         nonlocal now
         now += seconds
-        recorder.busy_errors += is_busy
         if now > 2 * LOST_AFTER_S:
             queue.ledger.note_done(payloads[0])
 
-    with mock.patch("tests.long_run.queues.time", sleep=sleep, monotonic=lambda: now):
+    with (
+        mock.patch("tests.long_run.queues.time", sleep=sleep, monotonic=lambda: now),
+        recorder.long_script() if is_busy else contextlib.nullcontext(),
+    ):
         queue._drain()
     assert recorder.violations == (0 if is_busy else 1)
 
@@ -79,13 +78,12 @@ def test_a_job_that_waits_for_a_long_script_is_not_lost(recorder: Recorder, is_b
         (RQ, "", [2, 0, 1], 0),
         (RQ, "", [0, 1], 1),
         (RQ, "", [0, 1, 1, 2], 1),
-        (RQ, BUSY, [0, 1], 0),
-        (RQ, BUSY, [0], 1),
+        (RQ, BUSY, [0, 1], 1),
         (RQ, "CLUSTERDOWN no leader", [0, 1], 1),
         (RQ, EXPIRED_LOCK, [0, 1, 1, 2], 1),
         (CELERY, "consumer: Connection to broker lost.", [0, 1, 1, 2], 0),
         (CELERY, "consumer: Connection to broker lost.", [0, 1], 1),
-        (BULLMQ, BUSY, [0, 1, 1, 2], 0),
+        (BULLMQ, BUSY, [0, 1, 1, 2], 1),
         (BULLMQ, EXPIRED_LOCK, [0, 1, 1, 2], 0),
         (BULLMQ, EXPIRED_LOCK, [0, 1], 1),
         (BULLMQ, "Connection is closed.", [0, 1, 1, 2], 1),
@@ -106,13 +104,13 @@ def test_each_job_runs_once_unless_an_error_of_redis_hits_it(
 
 def test_an_error_excuses_no_job_that_is_sent_later_or_is_far_back_in_the_queue(recorder: Recorder) -> None:
     for jobs_before, jobs_after in ((1, 1), (1_000, 0)):
-        ledger = JobLedger(RQ, recorder, clock=lambda: 0)
+        ledger = JobLedger(BULLMQ, recorder, clock=lambda: 0)
         with ledger.submitting(jobs_before) as payloads:
             pass
-        ledger.note_error_of_worker(BUSY)
+        ledger.note_error_of_worker(EXPIRED_LOCK)
         with ledger.submitting(jobs_after) as later:
             payloads += later
-        for payload in payloads[:-1]:
+        for payload in (*payloads, payloads[-1]):
             ledger.note_done(payload)
         ledger.close_backlog()
     assert recorder.violations == 2
@@ -131,12 +129,12 @@ def test_an_excuse_expires(recorder: Recorder) -> None:
 
 def test_a_job_may_run_again_behind_a_backlog_but_not_long_after_it(recorder: Recorder) -> None:
     now = 0.0
-    ledger = JobLedger(RQ, recorder, clock=lambda: now)
+    ledger = JobLedger(BULLMQ, recorder, clock=lambda: now)
     with ledger.submitting(1_000) as (first, second, *backlog):
         pass
     for payload in (first, second):
         ledger.note_done(payload)
-        ledger.note_error_of_worker(BUSY)
+        ledger.note_error_of_worker(EXPIRED_LOCK)
     now += 2 * REPEAT_WITHIN_S
     for payload in (*backlog, first):
         ledger.note_done(payload)
@@ -147,32 +145,12 @@ def test_a_job_may_run_again_behind_a_backlog_but_not_long_after_it(recorder: Re
     assert recorder.violations == 1
 
 
-@pytest.mark.parametrize(("error", "violations"), [(BUSY, 0), (LOST_SUBSCRIPTION[0], 1)])
-def test_only_busy_lets_celery_repeat_a_job_after_its_visibility_timeout(
-    recorder: Recorder, error: str, violations: int
-) -> None:
-    now = 0.0
-    ledger = JobLedger(CELERY, recorder, clock=lambda: now)
-    with ledger.submitting(2) as (first, second):
-        ledger.note_done(first)
-        ledger.note_done(second)
-    ledger.note_error_of_worker(error)
-    ledger.close_backlog()
-    now += VISIBILITY_TIMEOUT_S
-    ledger.note_done(first)
-    assert recorder.violations == violations
-    now += REPEAT_WITHIN_S
-    ledger.note_done(second)
-    assert recorder.violations == violations + 1
-
-
-@pytest.mark.parametrize("has_met_long_script", [False, True])
-def test_a_worker_may_exit_only_after_busy(recorder: Recorder, has_met_long_script: bool) -> None:
+def test_a_worker_must_not_exit(recorder: Recorder) -> None:
     queue = JobQueue(RQ, "", recorder, backlog=1)
-    worker = mock.Mock(has_ended=True, has_met_long_script=has_met_long_script)
+    worker = mock.Mock(has_ended=True)
     with mock.patch("tests.long_run.queues.LibraryProcess", return_value=worker), queue._running_workers(1):
         queue._restart_ended_workers()
-    assert recorder.violations == (0 if has_met_long_script else 1)
+    assert recorder.violations == 1
 
 
 def test_a_job_in_doubt_may_run_or_not_but_only_with_its_payload(recorder: Recorder) -> None:

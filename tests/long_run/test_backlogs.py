@@ -183,7 +183,7 @@ def check_clearing(cluster: Cluster, backlog: Backlog, limit_s: float, *proxy_op
             used_s = [round(each, 1) for each in map(sub, processor_times_s(cluster), before_s)]
             print(f"cleared in {took_s:.1f} s, in which the nodes have used {used_s} s of CPU time")
             assert terms_when_level(cluster) == terms
-    assert codes <= {"BUSY"}
+    assert not codes
     assert not any("ironkv skip" in node.log_path.read_text() for node in cluster.nodes)
     assert took_s < limit_s
 

@@ -655,8 +655,8 @@ PLANTS = (
     Plant(
         "outage: a node runs the requests of a client that has hung up",
         "features/outages.py",
-        "if self._is_waiting(client):",
-        "if False:",
+        "if not (self._is_waiting(client) and client.has_input_ended()):",
+        "if True:",
         OUTAGES,
     ),
     Plant(
@@ -669,15 +669,15 @@ PLANTS = (
     Plant(
         "outage: a half-closed client loses its requests in an ordinary failover",
         "request_rules/outage.py",
-        "self.unserved_s(now_s)) >= FAILOVER_S",
-        "self.unserved_s(now_s)) >= 0.2",
+        "self.unserved_s(now_s) >= FAILOVER_S",
+        "self.unserved_s(now_s) >= 0.2",
         OUTAGES,
     ),
     Plant(
         "outage: a leader that cannot commit logs the writes of its own clients",
         "features/outages.py",
-        "if self.group.leading and self._watch.writes_wait_for_commit:",
-        "if False:",
+        "_hold_writes(group.leading and self._watch.writes_wait_for_commit)",
+        "_hold_writes(False)",
         HELD_WRITES,
     ),
     Plant(

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import pytest
 
-from ironkv.admin.client.connection import encode
 from ironkv.request_rules.outage import FAILOVER_S, SLOW_COMMIT_S
 from tests.node.virtual import Maker
 from tests.proxy.test_outages import LONG_MS, SCRIPT, Outage, outage  # noqa: F401
@@ -162,17 +161,6 @@ def test_a_half_closed_client_loses_nothing_while_slow_commits_go_on(outage: Out
         busy.send("INCR other")
         cluster.advance(1_400)
     assert outage.codes(ms=0) == [1, b"OK", 2]
-
-
-def test_a_half_closed_client_loses_nothing_behind_a_long_script(outage: Outage) -> None:
-    leader = outage.cluster.leader()
-    leader.slow_down_scripts(4_500)
-    leader.client().raw(encode([b"EVAL", b"for i = 1, 1e6 do end return redis.call('SET', 'k', 1)", b"0"]))
-    outage.cluster.advance(100)
-    outage.client.send("INCR n")
-    outage.half_close()
-    assert outage.codes(ms=4_000) == []
-    assert outage.codes(ms=1_000) == [1]
 
 
 def test_a_handover_goes_on_while_writes_are_held(outage: Outage) -> None:

@@ -322,8 +322,8 @@ def _blocked_clients(node: NodeStatus) -> Iterator[Finding]:
     if (ran_ms := node.number("busy_script_milliseconds")) >= 0:
         yield trouble(
             "scripts",
-            f"{node.id} has been running one script for {duration(ran_ms / 1000)}, so its clients get BUSY. "
-            "Abort the script with SCRIPT KILL or FUNCTION KILL, which discards all of its writes",
+            f"{node.id} has been running one script for {duration(ran_ms / 1000)}, which blocks its "
+            "clients. Abort the script with SCRIPT KILL or FUNCTION KILL, which discards all of its writes",
         )
     if (left_ms := node.number("paused_all_milliseconds")) > 0:
         yield trouble(

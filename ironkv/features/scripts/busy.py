@@ -1,21 +1,36 @@
 """Makes other clients wait while a slow script runs in a thread.
 
-Once the script has run for `busy-reply-threshold` milliseconds, the clients get the error BUSY instead.
+They wait as in any other outage (`request_rules.outage`). If `busy-reply-threshold` is set, they get the
+error BUSY once the script has run for that many milliseconds.
+
 Commands with the flag `allow_busy`, such as SCRIPT KILL, are always served. Unlike in Redis, INFO is served
-too, so that an operator can see what the node is doing.
+too, so that an operator can see what the node is doing. And a library sends commands such as CLIENT SETINFO,
+SELECT or PING on each new connection. If these waited, the SCRIPT KILL behind them would never be sent.
 """
 
 from __future__ import annotations
 
 import hashlib
+from typing import Final
 
 from ironkv.errors import CommandError
 from ironkv.server.client import Client
 from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.scripting.call_stats import CallStats
 from ironkv.state.commands.scripting.redis_call import Abandoned, Context
-from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.table import LOCAL, Args, Command
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.system import clock
+
+IN_HANDSHAKE: Final = OwnTrait("in_handshake")
+"""Marks a local command by which a library finds out what it has connected to, such as ROLE."""
+
+
+def _is_part_of_handshake(command: Command) -> bool:
+    """Return whether a library may send this command on a new connection. None of them needs a key."""
+    if command.route is LOCAL and "connection" in command.acl_categories:
+        return command.flags.isdisjoint(("admin", "blocking"))
+    return IN_HANDSHAKE in command.own_traits
 
 
 class BusyScript(Gate):
@@ -47,7 +62,9 @@ class BusyScript(Gate):
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
         if "allow_busy" in command.flags or command.name == "INFO":
             return command
-        return CommandError(self.busy_error) if self.refuses else None
+        if self.refuses:
+            return CommandError(self.busy_error)
+        return command if _is_part_of_handshake(command) else None
 
     @property
     def busy_error(self) -> str:

@@ -21,6 +21,7 @@ from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.runner import Runner, ScriptCall, ScriptResult, TakesLong
 from ironkv.features.scripts.window import FIRST, Window
+from ironkv.request_rules.outage import FAILOVER_S
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
@@ -68,8 +69,9 @@ class Scripts(Feature):
 
     @reports("health")
     def _info(self) -> Fields:
-        if self.running is not None and self.running.refuses:
-            yield "busy_script_milliseconds", self.running.took_ms
+        running = self.running
+        if running is not None and (running.refuses or running.took_ms >= 1000 * FAILOVER_S):
+            yield "busy_script_milliseconds", running.took_ms
 
     @property
     def running(self) -> BusyScript | None:

@@ -13,6 +13,9 @@ client that times out and retries learns the cause, and its write does not happe
 A disk that is merely slow, or that hangs, is no such cause. It may recover at any moment, and MISCONF would
 make the workers of a job queue exit. New writes are held instead (`request_rules.outage`).
 
+A script that runs in a thread keeps all other writes from committing, so its time counts as well. But once it
+has passed `busy-reply-threshold`, new writes are not held, because they are to get BUSY.
+
 A blocking pop gets no error, but the leader logs no further entry in that time. The pop can therefore still
 be cancelled when its worker times out and disconnects. Otherwise each retry would take a job with it.
 """
@@ -22,6 +25,7 @@ from __future__ import annotations
 from ironkv.errors import OutOfSpace
 from ironkv.raft.delivery import WRITTEN_PER_MS
 from ironkv.replication.group import Group
+from ironkv.replication.writes.batch import Batch
 
 
 class StuckWrites:
@@ -32,13 +36,19 @@ class StuckWrites:
         self._commit = -1
         self._since_s = 0.0
         """Monotonic time since which the commit index has stayed at `_commit` although entries wait."""
+        self._slow_batch: Batch | None = None
+        """The last batch whose script has run in a thread. Each such script begins a new wait."""
         group.cron.every(0.0, self._check)
 
     def _check(self) -> None:
         group = self._group
         core = group.driver.core
-        if not group.leading or core.commit == core.last_index or core.commit != self._commit:
+        slow_batch = group.proposals.slow_batch
+        is_idle = core.commit == core.last_index and slow_batch is None
+        has_advanced = core.commit != self._commit or slow_batch not in (None, self._slow_batch)
+        if not group.leading or is_idle or has_advanced:
             self._commit = core.commit
+            self._slow_batch = slow_batch
             self._since_s = group.cron.now_s
             group.write_refusal = None
         else:
@@ -46,10 +56,11 @@ class StuckWrites:
             self._refuse_if_full()
         if not group.leading:
             return
-        if group.write_refusal is None:
-            wait_s = group.cron.now_s - self._since_s
+        wait_s = group.cron.now_s - self._since_s
+        is_busy = slow_batch is not None and 0 < group.settings.limits.busy_reply_threshold <= 1000 * wait_s
+        if group.write_refusal is None and not is_busy:
             group.leader_watch.note_own_commit_wait(wait_s, awaits_first_commit=core.awaits_first_commit)
-        else:  # new writes do not wait, because they get the error
+        else:  # new writes do not wait, because they get an error
             group.leader_watch.note_own_commit_wait(0.0, awaits_first_commit=False)
 
     def _refuse_if_full(self) -> None:

@@ -402,6 +402,7 @@ def test_replies_do_not_show_uncommitted_effects(cluster: Cluster, leader: Virtu
 def test_clients_get_busy_after_waiting_for_a_long_script(cluster: Cluster, leader: VirtualNode) -> None:
     leader.script_ms = 10_000
     client = leader.client()
+    client.ask("CONFIG SET busy-reply-threshold 5000")
     other = leader.client()
     term = leader.core.term
     assert run(client, LONG + "return redis.call('incr', KEYS[1])", "a") is None
@@ -714,6 +715,7 @@ def test_clients_of_followers_get_busy_during_a_long_script(make_cluster: Maker)
     leader = cluster.elect()
     leader.script_ms = 8000
     client = leader.client()
+    client.ask("CONFIG SET busy-reply-threshold 5000")
     follower = cluster.followers()[0]
     early, late, script, several = [follower.client() for _ in range(4)]
     assert early.ask("DEL a") == [0]  # the opening of the follower's session would wait for the script
