@@ -300,6 +300,8 @@ class WriteAheadLog(wal.WriteAheadLog):
 
     def __init__(self, disk: Disk, path: Path, identity: int, checkpoint: int) -> None:
         super().__init__(path, identity, checkpoint)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch()  # a node refuses new data if its files are missing
         self._disk = disk
 
     def create(self) -> None:
