@@ -83,7 +83,7 @@ def test_a_watch_fails_after_a_change(proxy: VirtualProxy, app: Application, cha
         ["SET k 1 PX 50", "WATCH k"],
         ["HSET k a 1 b 2", "HPEXPIRE k 50 FIELDS 1 a", "WATCH k"],
         ["WATCH k", "SET k 1", "WATCH l"],
-        ["WATCH k", "SELECT 1", "WATCH l"],
+        [each for index in range(5) for each in (f"SELECT {index}", "WATCH k")],
     ],
 )
 def test_a_watch_fails_in_doubt(proxy: VirtualProxy, app: Application, before: list[str]) -> None:

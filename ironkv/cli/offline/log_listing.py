@@ -15,7 +15,7 @@ from ironkv.modules.registry import provided
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.commands.admin.slowlog import without_secrets
 from ironkv.state.commands.key_specs import keys_and_uses
-from ironkv.state.commands.named_keys import named_keys
+from ironkv.state.commands.named_keys import CROSSES_DATABASES, named_keys
 from ironkv.state.commands.patterns import matcher
 from ironkv.state.commands.scripting.effects import (
     EFFECTS,
@@ -29,8 +29,6 @@ from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.machine import entry_codec
 
 LISTINGS: Final[list[StateListing]] = provided(lambda module: module.listings)
-CROSSES_DATABASES: Final = OwnTrait("crosses_databases")
-"""Trait of a write that may change another database than the selected one. Examples: MOVE, FLUSHALL."""
 FLUSHES: Final = OwnTrait("flushes")
 """Trait of a write that deletes all keys of a database without naming them. Example: FLUSHDB."""
 

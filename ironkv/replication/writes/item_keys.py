@@ -7,15 +7,15 @@ keys in a stream. So a SET can change that stream too, although the command does
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final
 
 from ironkv.errors import CommandError
 from ironkv.raft.messages import BATCH, Entry
 from ironkv.replication.writes.batch import PREPARED, Batch
-from ironkv.state.commands.named_keys import named_keys
+from ironkv.state.commands.named_keys import CROSSES_DATABASES, named_keys
 from ironkv.state.commands.scripting.effects import EFFECTS, EVICTIONS, REDIS_FORMS
-from ironkv.state.commands.table import ONE_KEY, TABLE, Args, command_named, find
+from ironkv.state.commands.table import NO_KEYS, ONE_KEY, TABLE, Args, Key, command_named, find
 from ironkv.state.commands.transactions import EXEC
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import NeedsState, commands_of
@@ -59,8 +59,8 @@ def may_touch(batches: Sequence[Batch], keys: set[bytes], recording: Recording |
     return False
 
 
-def may_have_touched(entries: Sequence[Entry], keys: set[bytes], recording: Recording | None) -> bool:
-    """Return whether these log entries may have changed one of `keys`, in any database.
+def may_have_touched(entries: Sequence[Entry], keys: Collection[Key], recording: Recording | None) -> bool:
+    """Return whether these log entries may have changed one of `keys`.
 
     If in doubt, the result is True. In particular, any write counts as changing the stream of a change feed.
     `recording` must describe the feeds as of the last of the entries.
@@ -68,24 +68,43 @@ def may_have_touched(entries: Sequence[Entry], keys: set[bytes], recording: Reco
     A feed that one of the entries has dropped is missing from `recording`. Its stream is still reported as
     changed, because the command that dropped the feed has that stream as a key.
     """
-    if recording is not None and recording.last_ids(keys):
+    if recording is not None and recording.last_ids({name for _, name in keys}):
         return any(entry.kind is BATCH for entry in entries)
+    names: dict[int, set[bytes]] = {}
+    for index, name in keys:
+        names.setdefault(index, set()).add(name)
     batches = (entry_codec.decode(entry.data)[1] for entry in entries if entry.kind is BATCH)
-    commands = (args for items in batches for args in _logged_commands(items))
-    return any(
-        count >= CHECKED_COMMANDS_MAX or args[0] in REDIS_FORMS or _may_touch(args, keys)
-        for count, args in enumerate(commands)
-    )
+    commands = (each for items in batches for each in _logged_commands(items, 0))
+    for count, (selected, args) in enumerate(commands):
+        if count >= CHECKED_COMMANDS_MAX or args[0] in REDIS_FORMS:
+            return True
+        if any(_may_write_to(index, args, selected) and _may_touch(args, names[index]) for index in names):
+            return True
+    return False
 
 
-def _logged_commands(items: list[Any]) -> Iterator[Args]:
+def _logged_commands(items: list[Any], selected: int) -> Iterator[tuple[int, Args]]:
+    """Yield each command with the index of its database. `selected` is the database of the first one."""
     for item in items:
-        if type(item) is not list:
-            continue
-        if item[0] in (EXEC, EFFECTS):
-            yield from _logged_commands(item[-1])
+        if type(item) is int:
+            selected = item
+        elif item[0] in (EXEC, EFFECTS):
+            yield from _logged_commands(item[-1], selected)
         else:
-            yield item
+            yield selected, item
+
+
+def _may_write_to(index: int, args: Args, selected: int) -> bool:
+    """Return whether a command that runs in the database `selected` may change the database `index`."""
+    name = args[0].upper()
+    if name == b"SWAPDB":
+        return b"%d" % index in args[1:]
+    if name == b"FLUSHDB" or name in EVICTIONS:
+        return index == selected
+    command = TABLE.get(name)
+    if index == selected or command is None or (command.keys == NO_KEYS and command.find_keys is None):
+        return True
+    return CROSSES_DATABASES in command.own_traits and b"%d" % index in args[2:]
 
 
 def _may_touch(args: Args, keys: set[bytes]) -> bool:

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
 
 from ironkv.errors import CommandError
 from ironkv.state.commands.scripting.effects import EVICTIONS
 from ironkv.state.commands.table import Args, Command, command_named, find
+from ironkv.state.commands.traits import OwnTrait
+
+CROSSES_DATABASES: Final = OwnTrait("crosses_databases")
+"""Trait of a write that may change another database than the selected one. Examples: MOVE, FLUSHALL."""
 
 
 def keys_of(command: Command, args: Args) -> Sequence[bytes]:
