@@ -50,6 +50,7 @@ from ironkv.features.health.warm_up import WarmUp
 from ironkv.features.hot_keys import HotKeys
 from ironkv.features.limits.client_memory import ClientMemory
 from ironkv.features.limits.rate_limits import RateLimits
+from ironkv.features.limits.spared_requests import SparedPace
 from ironkv.features.limits.timeouts import Timeouts
 from ironkv.features.memory.expired_first import PausedForExpiredKeys
 from ironkv.features.memory.memory import NodeMemory
@@ -103,6 +104,7 @@ GATES: Final = (
     AllPaused,  # waits
     PausedForLevel,  # waits
     AwaitingUsers,  # waits
+    SparedPace,  # waits
     PublisherThrottle,  # waits
     PausedForSuccessor,  # waits; before the queue, which would refuse a command with MISCONF
     PausedForExpiredKeys,  # waits; before the queue, which would refuse a command with OOM

@@ -383,8 +383,9 @@ def test_a_real_rate_limit_lets_no_write_into_the_wrong_database(proxy: VirtualP
     leader = proxy.cluster.leader().client()
     app = proxy.client()
     assert leader.ask("CONFIG SET limits.rate_limit_user_commands 50") == [OK]
-    assert app.ask(*["PING"] * 70, "SELECT 2")[-1] == f"-{LIMITED}"
-    assert app.is_closed
+    assert app.ask(*["PING"] * 70, "SELECT 2")[-2:] == [f"-{LIMITED}", OK]
+    proxy.cluster.advance(1_000)
+    assert app.ask("SET k v", "SELECT 0", "EXISTS k") == [OK, OK, 0]
 
 
 def test_a_refused_watch_survives_a_failover(proxy: VirtualProxy, app: Application) -> None:

@@ -3,7 +3,8 @@
 Each address and each user has a token bucket for commands and for bytes. A bucket refills at the configured
 rate, and holds at most the tokens of `burst_s` seconds. Requests are charged by the *chunk*, which is the
 list of requests that one read from the socket has delivered. Requests for which no tokens are left do not
-run. Each of them gets the error LIMITED, in its normal place among the replies.
+run. Each of them gets the error LIMITED, in its normal place among the replies. `spared_requests` has the
+exceptions.
 
 Updating the buckets for every chunk would be slow. So while a bucket is more than half full, a client gets a
 small *advance* of tokens, from which its next chunks are paid. By default there are no limits, and nothing is
@@ -22,6 +23,7 @@ from itertools import takewhile
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError
+from ironkv.features.limits.spared_requests import SparedPace, spared_among
 from ironkv.resp.parser import wire_size
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
@@ -52,12 +54,14 @@ ALWAYS_ADMITTED: Final = OwnTrait("always_admitted")
 
 
 class Allowance(Enum):
-    """Kind of a proxy's own requests. Each kind has separate buckets, which fill at the usual rates."""
+    """Kind of requests with separate buckets, which fill at the usual rates."""
 
     PROXY = "proxy"
     """Requests that restore a connection, or open or resume a session."""
     QUEUED = "queued"
     """Commands of restored transactions. They are charged afterwards, as there may be more than a burst."""
+    SPARED = "spared"
+    """Logins and queued commands that are above the limit, but must not be refused (`spared_requests`)."""
 
 
 class Rates(NamedTuple):
@@ -108,6 +112,7 @@ class RateLimits(Feature):
         """Number of rejected commands, by the kind of limit."""
         self.limited_bytes = 0
         self._buckets: dict[Hashable, _TokenBucket] = {}
+        self._pace = SparedPace(server.clients, self._take_spared_token)
         server.live_settings.apply_and_watch(self._configure, *SETTINGS)
 
     @reports("stats")
@@ -159,15 +164,27 @@ class RateLimits(Feature):
             if client.authenticated:
                 self._renew(advance, ("address", address), ("user", client.user))
             return requests
-        refused = wanted - allowed
-        self.limited["address"] += wanted - within
-        self.limited["user"] += within - allowed
-        self.limited_bytes += size * refused // len(requests)
+        spared = spared_among(client, requests) if client.authenticated else set()
         error = CommandError(LIMITED)
-        return requests[:allowed] + [
-            each if _is_always_admitted(each) else RejectedName.because(error, each)
-            for each in requests[allowed:]
-        ]
+        admitted = requests[:allowed]
+        for position, args in enumerate(requests[allowed:], allowed):
+            if position in spared:
+                client.enter(self._pace)
+                admitted.append(args)
+            else:
+                self.limited["user" if position < within else "address"] += 1
+                admitted.append(args if _is_always_admitted(args) else RejectedName.because(error, args))
+        refused = wanted - allowed - len(spared.intersection(range(allowed, wanted)))
+        self.limited_bytes += size * refused // wanted
+        return admitted
+
+    def _take_spared_token(self, client: Client, size: int) -> bool:
+        """Charge one spared request of `size` bytes, or return False if it must wait."""
+        buckets = self._buckets_for(client, Allowance.SPARED)
+        if any(bucket.commands < 1 or bucket.bytes <= 0 for _, bucket in buckets):
+            return False
+        self.charge(client, Allowance.SPARED, size)
+        return True
 
     def _admit_of_proxy(self, client: Client, requests: list[Args], size: int) -> list[Args]:
         """Like `admit`, for a chunk that begins with the proxy's own requests. These always come first."""
