@@ -35,14 +35,26 @@ FAREWELL_S: Final = 0.5
 """Maximum seconds for clients to read their last replies and to close their side of the connection."""
 REDIRECT_S: Final = 0.1
 """Seconds in which a node redirects its clients before it closes their connections."""
+SUBSCRIBERS_S: Final = 15.0
+"""Maximum seconds that a leader keeps serving because subscribers of proxies are still moving to it."""
 RESIGN_EVERY_S: Final = 0.01
 """Seconds between two checks whether a stopping node leads."""
+
+
+async def await_subscribers(server: Server, features: Features) -> None:
+    """Let the subscribers of proxies finish their move from the previous leader. The ports must be open.
+
+    In a quick rolling restart, the last of thousands would otherwise miss this leader altogether. The next
+    one may have restarted since they lost their links, and could not tell what they have missed.
+    """
+    await wait_until(server.group, lambda: not features.subscription_links.is_resuming, SUBSCRIBERS_S)
 
 
 async def hand_over(server: Server, features: Features) -> None:
     """Transfer leadership, answer the clients and close them. The client ports must already be closed."""
     group = server.group
     features.recent.note_stop()
+    features.subscription_links.push_progress_to_all()
     features.automatic_transfer.leave()
     resignation = _Resignation(group)
     if resignation.is_pending:

@@ -17,7 +17,7 @@ from ironkv.modules.registry import provided
 from ironkv.node.address_check import AddressCheck
 from ironkv.node.busy_signal import BusySignal
 from ironkv.node.features import GATES, WRAPPERS, Features
-from ironkv.node.graceful_stop import hand_over, wait_until
+from ironkv.node.graceful_stop import await_subscribers, hand_over, wait_until
 from ironkv.node.join import first_configuration
 from ironkv.node.module_part import ModulePart, ModuleParts, merged
 from ironkv.node.ports import NodePorts, cluster_secret
@@ -153,6 +153,7 @@ class Node:
         sd_notify("READY=1\nSTATUS=Ready")
 
     async def _hand_over(self) -> None:
+        await await_subscribers(self.server, self.features)
         self._ports.stop_accepting()
         log.info("%s is shutting down", self.settings.node.id)
         sd_notify("STOPPING=1")

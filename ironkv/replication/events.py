@@ -71,6 +71,8 @@ class GroupEvents:
         """
         self.applied: Event[[int]] = Event()
         """Entries were applied: (their size in bytes)."""
+        self.first_batch: Event[[int]] = Event()
+        """The first batch of a term has advanced the time, and its items come next: (the time before)."""
         self.journal_written: Event[[]] = Event()
         """A write to the journal is durable."""
         self.disk_changed: Event[[]] = Event()

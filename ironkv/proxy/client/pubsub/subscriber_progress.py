@@ -12,7 +12,7 @@ import re
 from math import ceil
 from typing import Final, NamedTuple, TypeAlias
 
-from ironkv.resp.positions import LOG, numbered_by
+from ironkv.resp.positions import BEGUN, LOG, numbered_by
 from ironkv.state.commands.table import Args
 
 Name: TypeAlias = tuple[bytes, bytes]
@@ -121,5 +121,7 @@ class SubscriberProgress:
 
     def resume_request(self) -> Args:
         """Return the request for the messages that the client lacks."""
-        numbers = [b"%d" % each for pair in self._numbers.items() for each in pair]
+        begun = [index for origin, ((index, _), _) in self._last.items() if numbered_by(origin) == LOG]
+        pairs = [*self._numbers.items(), (BEGUN, max(begun, default=0))]
+        numbers = [b"%d" % each for pair in pairs for each in pair]
         return [b"IRONKV", b"FEED-FROM", self._cluster_id, self._letters, *numbers]
