@@ -30,6 +30,11 @@ class ScriptCache:
     """Text of each script, in order of arrival."""
     evaluated: dict[bytes, None] = field(default_factory=dict)
     """The evaluated scripts, oldest first."""
+    _bytes: int = field(init=False, compare=False)
+    """Total size of `texts`. Adding it up for each script would make many SCRIPT LOADs quadratic."""
+
+    def __post_init__(self) -> None:
+        self._bytes = sum(map(len, self.texts.values()))
 
     def add(self, sha: bytes, text: bytes, *, loaded: bool) -> None:
         """Add a script, and remove evaluated ones that exceed the limits."""
@@ -39,14 +44,18 @@ class ScriptCache:
             self.evaluated.pop(sha, None)
         elif sha not in self.texts:
             self.evaluated[sha] = None
-        self.texts.setdefault(sha, text)
+        if sha not in self.texts:
+            self.texts[sha] = text
+            self._bytes += len(text)
 
         excess_bytes = self.evaluated_bytes() - EVALUATED_SCRIPTS_BYTES
         # The newest script stays however large it is: its EVAL is about to run it.
         while len(self.evaluated) > EVALUATED_MAX or (excess_bytes > 0 and len(self.evaluated) > 1):
             oldest = next(iter(self.evaluated))
             del self.evaluated[oldest]
-            excess_bytes -= len(self.texts.pop(oldest))
+            size = len(self.texts.pop(oldest))
+            excess_bytes -= size
+            self._bytes -= size
 
     def evaluated_bytes(self) -> int:
         """Return the size of the evaluated scripts, which counts against `EVALUATED_SCRIPTS_BYTES`."""
@@ -55,7 +64,7 @@ class ScriptCache:
     def loaded_bytes(self) -> int:
         """Return the size of the loaded scripts, which counts against `LOADED_SCRIPTS_BYTES`."""
         count = len(self.texts) - len(self.evaluated)
-        return sum(map(len, self.texts.values())) - self.evaluated_bytes() + ENTRY_BYTES * count
+        return self._bytes - self.evaluated_bytes() + ENTRY_BYTES * count
 
 
 class ScriptsTable(Table[ScriptCache]):
