@@ -123,6 +123,20 @@ def reply_for_each(nodes: list[Node], kind: int, answer: Callable[[Node], Reply]
 # -- writing
 
 
+def effort_of_write(db: Database, document: JsonDocument) -> Effort:
+    """Return the budget for one path of a write. A write that is already logged has no limit."""
+    return Effort() if db.keyspace.limits is None else Effort.limited(document.size)
+
+
+def check_additions(size: int, locations: Sequence[Location], values: Sequence[bytes]) -> None:
+    """Raise CommandError if a document of `size` bytes cannot take `values` at every location."""
+    if size + len(locations) * sum(map(len, values)) > DOCUMENT_BYTES_MAX:
+        raise CommandError(f"ERR a JSON document may have at most {DOCUMENT_BYTES_MAX >> 20} MB")
+    if enclosing := max(map(len, locations), default=0):
+        for value in values:
+            check_depth(value, enclosing)
+
+
 class DocumentEditor(DocumentReader):
     """Evaluates paths on a document for one write, and builds the document's new text."""
 
@@ -131,16 +145,11 @@ class DocumentEditor(DocumentReader):
     def __init__(self, db: Database, key: bytes, document: JsonDocument) -> None:
         self._db = db
         self._key = key
-        is_limited = db.keyspace.limits is not None
-        super().__init__(document, Effort.limited(document.size) if is_limited else Effort())
+        super().__init__(document, effort_of_write(db, document))
 
     def check_growth(self, locations: Sequence[Location], values: Sequence[bytes]) -> None:
         """Raise CommandError if adding `values` at every location would exceed the size or depth limit."""
-        if len(self.root) + len(locations) * sum(map(len, values)) > DOCUMENT_BYTES_MAX:
-            raise CommandError(f"ERR a JSON document may have at most {DOCUMENT_BYTES_MAX >> 20} MB")
-        if enclosing := max(map(len, locations), default=0):
-            for value in values:
-                check_depth(value, enclosing)
+        check_additions(len(self.root), locations, values)
 
     def edited(
         self, locations: Sequence[Location], change: NodeChange, *, outer_first: bool = False

@@ -7,8 +7,10 @@ from typing import Final, NamedTuple
 from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.modules.json.commands.access import (
     DocumentEditor,
+    check_additions,
     check_size,
     check_texts,
+    effort_of_write,
     existing_document,
     find_document,
     json_write,
@@ -16,9 +18,9 @@ from ironkv.modules.json.commands.access import (
     parse_values,
     store,
 )
-from ironkv.modules.json.state.document import JsonDocument
 from ironkv.modules.json.state.editing import merged, outermost
 from ironkv.modules.json.state.nodes import ARRAY, NUMBERS, OBJECT, Location, Node, kind_of
+from ironkv.modules.json.state.open_document import OpenDocument
 from ironkv.modules.json.state.path_parser import compile_path
 from ironkv.modules.json.state.paths import JsonPath
 from ironkv.modules.json.state.text import decode
@@ -61,8 +63,8 @@ def _find_targets(editor: DocumentEditor, path: JsonPath, condition: bytes = b""
     *steps, name = path.steps
     if isinstance(name, int):
         raise CommandError("ERR array index out of range")
-    parent = editor.descend(steps)
-    if parent is None or kind_of(parent[1]) != OBJECT:
+    parent = editor.locate(steps)
+    if parent is None or memoryview(parent[1])[0] != OBJECT:
         return _Targets([])
     return _Targets([(*parent[0], name)], is_new=True)
 
@@ -131,27 +133,55 @@ def json_mset(db: Database, args: Args, now_ms: int) -> Reply:
     If a key appears more than once, each path is evaluated on the document as it was before the command, as
     in Redis.
     """
-    changed: dict[bytes, JsonDocument] = {}
+    last_use = {key: at for at, key in enumerate(args[1::3])}
+    updates: dict[bytes, _Update] = {}
+    texts: dict[bytes, Node] = {}
     changed_keys = []
-    for key, path_text, text in zip(args[1::3], args[2::3], args[3::3], strict=True):
+    for at, (key, path_text, text) in enumerate(zip(args[1::3], args[2::3], args[3::3], strict=True)):
         path = compile_path(path_text)
-        original = find_document(db, key)
-        (value,) = parse_values(db, key, text)
-        root: Node | None = value
-        if not path.is_root:
-            if original is None:
-                raise CommandError(NOT_AT_ROOT)
-            targets = _find_targets(DocumentEditor(db, key, original), path)
-            if not targets.locations:
-                continue
-            root = _with_value(DocumentEditor(db, key, changed.get(key, original)), targets, value)
-        assert root is not None
-        check_size(db, key, len(root))  # before the first document is stored
-        changed[key] = JsonDocument(root)
-        changed_keys.append(key)
+        if key not in updates:
+            updates[key] = _Update(db, key)
+        if updates[key].set(path, text):
+            changed_keys.append(key)
+        # An open document needs far more memory than its text.
+        if at == last_use[key] and (result := updates.pop(key).result) is not None:
+            texts[key] = result.text()
     for key in changed_keys:
-        store(db, key, changed[key].text(), b"json.mset")
+        store(db, key, texts[key], b"json.mset")
     return OK
+
+
+class _Update:
+    """The changes of one JSON.MSET to one key. The document is scanned only once for all of them."""
+
+    def __init__(self, db: Database, key: bytes) -> None:
+        self._db = db
+        self._key = key
+        self._original = find_document(db, key)
+        self._editor: DocumentEditor | None = None
+        self.result: OpenDocument | None = None
+        """The new document; None while no path has matched."""
+
+    def set(self, path: JsonPath, text: bytes) -> bool:
+        """Set a value, and return whether the path has matched. Raises CommandError."""
+        (value,) = parse_values(self._db, self._key, text)
+        if path.is_root:
+            self.result = OpenDocument(value)
+        else:
+            if self._original is None:
+                raise CommandError(NOT_AT_ROOT)
+            editor = self._editor = self._editor or DocumentEditor(self._db, self._key, self._original)
+            editor.effort = effort_of_write(self._db, self._original)
+            targets = _find_targets(editor, path)
+            if not targets.locations:
+                return False
+            locations = outermost(targets.locations)
+            self.result = self.result or OpenDocument(editor.root)
+            check_additions(self.result.size, locations, [value])
+            for location in locations:
+                self.result.set(location, value, may_add=targets.is_new)
+        check_size(self._db, self._key, self.result.size)  # before the first document is stored
+        return True
 
 
 @json_write("JSON.MERGE", 4, lambda args: check_texts(args[2:3], args[3:]), "denyoom")

@@ -16,6 +16,7 @@ Reading order
     paths         a compiled path, and how it finds its matches
     path_parser   the grammar of paths
     editing       builds a new document in which a path's matches are changed
+    open_document sets many values one after the other, and builds the new document once
     cbor          reads documents from the RDB files of Redis 8.8 and later
     json_type     registers JSON as a data type
     size_limit    the maximum size of a document; `large_documents` reports oversized ones in an import

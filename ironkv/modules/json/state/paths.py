@@ -53,6 +53,11 @@ class DocumentReader:
         For example, `steps` is `("users", -1)` for `$.users[-1]`. The location has the same steps, with
         negative indexes resolved.
         """
+        found = self.locate(steps)
+        return None if found is None else (found[0], bytes(found[1]))
+
+    def locate(self, steps: Sequence[Member]) -> tuple[Location, Node | Raw] | None:
+        """Like `descend`, but return a view of the value's text instead of a copy."""
         self.effort.begin_path()
         location: Location = ()
         text: Node | Raw = self.root
@@ -69,7 +74,7 @@ class DocumentReader:
                 return None
             text = members[member]
             location = (*location, member)
-        return location, bytes(text)
+        return location, text
 
     def _members(self, location: Location, text: Node | Raw, is_object: bool) -> Any:
         self.effort.open(len(text))
