@@ -8,8 +8,12 @@ result for their data.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from hashlib import sha1
 from typing import Any, Final, TypeAlias
+
+from ironkv.admin.client.connection import ErrorReply
+from tests.stability.writes import SEARCH
 
 Call: TypeAlias = Callable[..., Any]
 """Function that sends one command, whose arguments are bytes, and returns the reply in RESP2."""
@@ -85,16 +89,24 @@ READERS: Final[dict[bytes, Callable[[Call, bytes], Any]]] = {
 """Function that returns the whole value of a key, by the key's TYPE."""
 
 
-def read_keys(call: Call) -> dict[str, Any]:
+def read_keys(call: Call, databases: int = DATABASES) -> dict[str, Any]:
     """Return the type, the expiry time and the value of each key, by a name such as `db0 text`."""
     found = {}
-    for database in range(DATABASES):
+    for database in range(databases):
         call(b"SELECT", b"%d" % database)
         for key in sorted(call(b"KEYS", b"*")):
             kind = call(b"TYPE", key)
             content = [kind, call(b"PEXPIRETIME", key), READERS[kind](call, key)]
             found[f"db{database} {plain(key)}"] = plain(content)
     call(b"SELECT", b"0")
+    return found
+
+
+def read_keys_and_index(call: Call) -> dict[str, Any]:
+    """Return the result of `read_keys`, and that of a search in `writes.INDEX`."""
+    found = read_keys(call)
+    with suppress(ErrorReply):  # a version without search
+        found[SEARCH] = plain(call(*SEARCH.encode().split()))
     return found
 
 

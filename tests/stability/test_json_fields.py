@@ -20,7 +20,7 @@ import pytest
 from ironkv.testing import Cluster, free_ports
 from tests.cli.ports import port_for_a_cluster
 from tests.stability import FOLDER
-from tests.stability.record import IRONKV, wait_for_upload
+from tests.stability.record_contents import IRONKV, wait_for_upload
 
 RECORDED: Final = FOLDER / "json_fields.txt"
 LINE_BY_LINE: Final = ("dump --keys", "dump --log", "watch")

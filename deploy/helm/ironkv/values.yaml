@@ -26,7 +26,7 @@ founders: 3
 
 # Number of shards, each with `replicas` nodes. More than one needs onFollowerWrite=redirect. If you raise
 # it, a job moves slots to the new shards. Before you lower it, run `ironkv shards remove` (docs/guides/shards.md).
-# Shards are experimental: their stored formats may change in a minor version.
+# Shards are experimental: their commands and settings may change in a minor version.
 shards: 1
 
 # Name of the cluster. A data directory belongs to one cluster.

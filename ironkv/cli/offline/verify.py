@@ -26,8 +26,11 @@ from ironkv.cli.offline.skip import skipped_checksum
 from ironkv.cli.output import Report, as_json, counted, out, styled
 from ironkv.errors import FatalError, TooNew
 from ironkv.modules.registry import UnknownData
+from ironkv.raft.messages import BATCH
 from ironkv.state.keyspace import slot_codec
-from ironkv.state.tables.feature_level import TooOld
+from ironkv.state.machine import entry_codec
+from ironkv.state.machine.state_machine import check_first_batch
+from ironkv.state.tables.feature_level import OLDEST, TooOld
 from ironkv.storage.skips import read_skips
 
 EPILOG = """\
@@ -201,6 +204,8 @@ def _check_states(source: DataSource, found: Findings, report: Report, compared_
                 found.checked_snapshots += 1
                 if digest != expected[index]:
                     found.problems.append(f"snapshot {index}: the data does not match the stored digest")
+            if index == source.committed and machine.keyspace.feature_level < OLDEST:
+                _check_uncommitted(source)
 
     try:
         with suppress(TooOld):  # the node itself needs nothing from before its newest snapshot
@@ -210,6 +215,14 @@ def _check_states(source: DataSource, found: Findings, report: Report, compared_
         found.add_fault(fault)
     if not found.problems:
         found.digest = found.digests[source.committed]
+
+
+def _check_uncommitted(source: DataSource) -> None:
+    """Raise TooOld if a node would refuse the next writes, which the state so far has not needed."""
+    for entry in source.entries(source.committed + 1, source.last):
+        if entry.kind is BATCH:
+            check_first_batch(entry_codec.decode(entry.data)[1])
+            return
 
 
 def _check_journal(node: OfflineNode, found: Findings, report: Report) -> None:

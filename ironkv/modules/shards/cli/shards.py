@@ -43,8 +43,7 @@ examples:
 Each command shows its plan before it changes anything. The cluster moves the slots in the background, so \
 you can interrupt a command and run it again. Without COMMAND, `ironkv shards` shows the status.
 
-Shards are experimental: their commands and stored formats may change in a minor version. \
-docs/guides/shards.md shows how to export the data."""
+Shards are experimental: their commands and settings may change in a minor version."""
 DRY: Final = "dry run: nothing was changed"
 
 

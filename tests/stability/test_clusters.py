@@ -1,7 +1,4 @@
-"""Data directories that an earlier version wrote give the digests that this earlier version computed.
-
-In a rolling upgrade, old and new nodes apply the same entries. So the digest must be equal after each entry.
-"""
+"""The directories, backups and archives of the versions 0.3.0 to 0.10.0 give the digests that they had."""
 
 from __future__ import annotations
 
@@ -13,22 +10,23 @@ import pytest
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline import verify
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.message_pack import unpack
 from ironkv.modules.archive.store import backup_file
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.keyspace.slot_codec import digest_of_keyspace, encode_globals
+from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.tables import feature_level
 from tests.node.virtual import Maker
-from tests.upgrade import PREVIOUS_LEVEL, RECORDING, unpack_recording
+from tests.stability import unpack, versions_of
+
+pytestmark = pytest.mark.system
 
 MEMBERS = ("node1", "node2", "node3")
 """Directories of one cluster. The last node was killed, and the others were stopped."""
 SHARDS = ("shard1", "shard2")
 
 
-@pytest.fixture(scope="module")
-def recorded(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return unpack_recording(RECORDING, tmp_path_factory.mktemp("recorded"))
+@pytest.fixture(scope="module", params=versions_of("clusters", since="0.4"))
+def recorded(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return unpack("clusters", request.param, tmp_path_factory.mktemp("recorded"))
 
 
 def digests_of(recorded: Path, name: str) -> list[str]:
@@ -36,7 +34,6 @@ def digests_of(recorded: Path, name: str) -> list[str]:
     return (recorded / f"{name}.digests").read_text().split()
 
 
-@pytest.mark.system
 @pytest.mark.parametrize("name", ["node1", "young-node1", *SHARDS])
 def test_each_entry_gives_the_same_digest(recorded: Path, name: str) -> None:
     with OfflineNode(recorded / name) as node:
@@ -46,7 +43,6 @@ def test_each_entry_gives_the_same_digest(recorded: Path, name: str) -> None:
             assert digest_of_keyspace(machine.keyspace).hex() == digest, (entry.index, entry.data[:200])
 
 
-@pytest.mark.system
 @pytest.mark.parametrize("name", [*MEMBERS, *SHARDS])
 def test_snapshot_and_later_entries_give_the_same_digest(recorded: Path, name: str) -> None:
     found = verify.check(recorded / name, lambda *_: None)
@@ -55,20 +51,12 @@ def test_snapshot_and_later_entries_give_the_same_digest(recorded: Path, name: s
     assert found.digest == digests_of(recorded, name)[-1]
 
 
-@pytest.mark.system
-def test_recording_has_all_tables_of_the_earlier_version(recorded: Path) -> None:
-    """Otherwise the tests above could pass without having met one of them."""
-    tables: set[bytes] = set()
-    for name in ("node1", "shard1"):
-        with OfflineNode(recorded / name) as node:
-            machine = node.state(0)
-            for entry in node.entries(1, node.committed):
-                machine.apply(entry)
-                tables.update(unpack(encode_globals(machine.keyspace)))
-    assert tables >= {
-        b"scripts", b"evaluated", b"libraries", b"thresholds", b"users",
-        b"feature level", b"migration", b"sessions", b"sharding",
-    }  # fmt: skip
+@pytest.mark.parametrize("name", [*MEMBERS, *SHARDS])
+def test_snapshot_of_level_3_gives_the_same_digest(name: str, tmp_path: Path) -> None:
+    unpack("clusters", "0.3.0", tmp_path)
+    with OfflineNode(tmp_path / name) as node:
+        index = node.manifests[-1].index
+        assert digest_of_keyspace(node.state(index).keyspace).hex() == digests_of(tmp_path, name)[index - 1]
 
 
 def test_cluster_starts_from_the_directories(recorded: Path, make_cluster: Maker) -> None:
@@ -76,7 +64,6 @@ def test_cluster_starts_from_the_directories(recorded: Path, make_cluster: Maker
     for name in MEMBERS:
         shutil.copytree(recorded / name, cluster.path / name)
     for name, node in cluster.boot().nodes.items():
-        assert node.keyspace.feature_level == PREVIOUS_LEVEL
         assert digest_of_keyspace(node.keyspace).hex() == digests_of(recorded, name)[-1]
     client = cluster.elect().client()
     cluster.advance(2_000)
@@ -106,8 +93,9 @@ def test_backup_gives_a_digest_of_the_earlier_version(recorded: Path) -> None:
     assert digest_of_keyspace(keyspace).hex() == digests[reader.header.manifest.index - 1]
 
 
-@pytest.mark.system
-def test_archive_is_restored_with_a_digest_of_the_earlier_version(recorded: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("version", versions_of("clusters", since="0.6"))
+def test_archive_is_restored_with_a_digest_of_the_earlier_version(version: str, tmp_path: Path) -> None:
+    recorded = unpack("clusters", version, tmp_path / "recorded")
     url = (recorded / "archive").as_uri()
     assert main(["archive", "verify", url]) == 0
     assert main(["restore", url, "--cluster", "new", "--into", f"node1={tmp_path / 'node1'}"]) == 0
