@@ -22,6 +22,7 @@ from bench import (
     pauses,
     plot,
     proxy_connections,
+    read_modes,
     ways,
 )
 from bench.machine import ROOT
@@ -30,6 +31,7 @@ from bench.servers import redis_version
 
 PERFORMANCE_SECTIONS: Final = (
     "headline",
+    "reads",
     "ways",
     "durable",
     "jobs",
@@ -121,6 +123,8 @@ def blocks(report: Report) -> dict[str, str]:
         rows = [[name, *cells] for name, cells in _headline_rows(report).items()]
         table = _table(["load", "IronKV through the proxy", "Redis"], rows)
         texts["headline"] = f"{table}\n\n{with_ranges}"
+    if report.reads:
+        texts["reads"] = f"{_table(*read_modes.answers(report.reads))}\n\n{without_redis}"
     if report.ways:
         texts["cost"] = _cost(report)
         texts["applications"] = f"{_applications(report)}\n\n{_other_ways(report)}\n{with_ranges}"

@@ -21,6 +21,7 @@ from bench import (
     json_documents,
     pauses,
     proxy_connections,
+    read_modes,
     restart,
     search,
     summary,
@@ -87,6 +88,8 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     report = Report(Machine("a processor", 2, 8, "Linux", "3.11", "ext4", 0.2, 0.4), 2, quick=False)
     report.load = 0
     report.headline = dict.fromkeys(headline.UNITS, durable.Rates([900, 1_200], [5_000, 5_000]))
+    modes = {"read_index": [read_modes.Sample(900, 60)] * 2, "lease": [read_modes.Sample(1_000, 50)] * 2}
+    report.reads = dict.fromkeys(read_modes.NAMES.values(), modes)
     report.durable = {50: durable.Rates([900, 1_200], [1_000, 1_000])}
     report.memory = {name: data_sets.Sizes(150, 100) for name in data_sets.DATA_SETS}
     phase = pauses.Phase(1.0, 2.0, 30.0, [0.0, 1.0, 30.0])
@@ -130,6 +133,7 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     assert "sustained 100 Celery jobs a second, or 50 with results.**" in pages[0]
     assert "| without results | 200 | 100 | 50 to 60 % | 120 to 130 % | 4.0 / 20 ms |" in pages[1]
     assert "| through the proxy | 0.5 ms | 0.6 ms | 1.5 s |" in pages[1]
+    assert "| GET, 50 clients | 900 | 1,000 | 0.90 | 60 µs | 50 µs | 1.20 |" in pages[1]
     assert pages[1].count("| set of 300 integers |") == 1
     assert "| 94 kB | 8.0 ms | 0.6 ms | 2.0 ms |" in pages[3]
     assert "| job queues | 5 to 10 | 0.9 to 1.2 |" in pages[2]
@@ -179,7 +183,7 @@ def test_a_cut_loses_writes_of_redis_and_none_of_ironkv(tmp_path: Path) -> None:
 def test_the_bench_measures_workloads_memory_and_commands(tmp_path: Path) -> None:
     programs.REDIS.require()
     sections = ["headline", "workloads", "ways", "durable", "memory", "pauses", "commands"]
-    sections += ["jobs", "proxy", "documents"]
+    sections += ["jobs", "proxy", "documents", "reads"]
     bench.__main__.main([*sections, "--quick", "--only", "^locks|^set of|^xadd", "--out", str(tmp_path)])
     found = json.loads((tmp_path / "bench.json").read_text())
     assert all(
@@ -195,5 +199,6 @@ def test_the_bench_measures_workloads_memory_and_commands(tmp_path: Path) -> Non
             "jobs",
             "proxy",
             "documents",
+            "reads",
         )
     )

@@ -16,7 +16,7 @@ Read the files in this order:
     noops           answers a write that changes nothing like a read
     admission       the leader's check that a write is within the limits of memory and CPU time
     dry_runs        measures a costly write on a private view of the data before the write is logged
-    shortcut        the fast path for GETs, and for pipelines of one write command
+    shortcut        the fast path for GETs, for empty pops, and for pipelines of one write command
     server          builds and holds all of these components
     feature         how the code in `ironkv.features` extends them
 """

@@ -22,7 +22,7 @@ from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.reads import ROUND, Reads
 from ironkv.state.commands.scripting.redis_call import REPEATED_BY_UNDO
-from ironkv.state.commands.table import Args, Command
+from ironkv.state.commands.table import Args, Command, heads_group
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
 from ironkv.system import clock
 
@@ -46,10 +46,13 @@ class Noops:
         """Return whether this node is known to have led since the client's request arrived."""
         return client.is_confirmed or clock.boot_s() * 1000.0 < self._group.driver.readable_until
 
-    def answer(self, client: Client, command: Command, requests: list[Args]) -> int:
+    def answer(
+        self, client: Client, command: Command, requests: list[Args], header: Args | None = None
+    ) -> int:
         """Answer the no-ops at the start of a list of admitted writes, and return how many there were.
 
-        The client may be suspended until the replies can be sent.
+        The client may be suspended until the replies can be sent. `header` is a proxy's header in front of
+        the requests, which has not run. It gets the reply OK along with the no-ops.
         """
         began = clock.stopwatch_ns()
         answers = self._check(client, command, requests)
@@ -57,9 +60,12 @@ class Noops:
         if not count:
             return 0
         took_ns = clock.stopwatch_ns() - began
+        if header is not None:
+            requests = [header, *requests]
+            answers = [replies.OK, *answers]
         if self.is_confirmed(client):
             _send(client, answers)
-        elif count == len(requests):
+        elif len(answers) == len(requests):
             self.wait_for_round(client, requests, answers)
         else:  # the pipeline needs a commit anyway, and a round would only delay that
             return 0
@@ -97,7 +103,7 @@ class Noops:
         """
         group = self._group
         client.waits_for = ROUND
-        term = group.driver.core.term
+        term = group.driver.core.hard.term
         since_s = group.leader_watch.now_s
         group.reads.add(partial(self._end_round, client, requests, answers, client.queued, term, since_s))
 
@@ -115,12 +121,12 @@ class Noops:
         if client.lost:
             return
         group = self._group
-        if not (group.leading and group.driver.core.term == term):
+        if not (group.leading and group.driver.core.hard.term == term):
             # If the round has succeeded, it has asked the next leader, and says nothing about `answers`.
-            client.put_back(*requests)
+            _put_back(client, requests)
             client.resume()
         elif not (is_current and answers):
-            client.put_back(*requests)
+            _put_back(client, requests)
             self._reads.end_round(client, len(requests) + behind, since_s, is_current)
         else:
             client.waits_for = None
@@ -133,6 +139,12 @@ class Noops:
                 client.abandon()
             if behind:
                 self._reads.end_round(client, behind, since_s, True)
+
+
+def _put_back(client: Client, requests: list[Args]) -> None:
+    if heads_group(requests[0]):  # a header that runs takes itself out of this count
+        client.clients.statistics.commands_processed += 1
+    client.put_back(*requests)
 
 
 def _send(client: Client, answers: list[Reply]) -> None:

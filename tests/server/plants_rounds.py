@@ -8,14 +8,14 @@ PLANTS = (
     Plant(
         "rounds: the next leader's round confirms the reply to a no-op",
         "server/noops.py",
-        "if not (group.leading and group.driver.core.term == term):",
+        "if not (group.leading and group.driver.core.hard.term == term):",
         "if False:",
         ROUNDS,
     ),
     Plant(
         "rounds: a new leader finds a no-op before it has applied the earlier terms",
         "replication/group.py",
-        " and driver.applied_term == core.term",
+        " and driver.applied_term == core.hard.term",
         "",
         ROUNDS,
     ),
@@ -45,6 +45,20 @@ PLANTS = (
         "server/shortcut.py",
         "if is_current and passes",
         "if passes",
+        ROUNDS,
+    ),
+    Plant(
+        "rounds: a proxy's pop runs again without its header",
+        "server/noops.py",
+        "    client.put_back(*requests)\n",
+        "    client.put_back(requests[-1])\n",
+        ROUNDS,
+    ),
+    Plant(
+        "rounds: the shortcut for empty pops ignores the gates",
+        "server/shortcut.py",
+        "if client.gates and not passes_gates(client, command, [args]):",
+        "if False:",
         ROUNDS,
     ),
     Plant(

@@ -130,6 +130,46 @@ def test_a_paused_leader_sends_no_reply_from_its_old_state(
     assert client.take() == [reply]
 
 
+def test_a_replaced_leader_does_not_run_a_proxys_pop_without_its_header(cluster: Cluster) -> None:
+    """The proxy repeats the pop at the next leader, so a job that this one took would be lost."""
+    old = cluster.leader()
+    client = old.client()
+    session = client.ask("IRONKV SESSION-OPEN")[0].decode()
+    header = f"IRONKV SESSION-RUN {session} {old.core.term} 0"
+    assert client.ask(f"{header} 1 1", "RPOP a") == [b"OK", None]
+    cluster.isolate("node1")
+    assert client.ask(f"{header} 2 1", "RPOP a") == []
+    counted = old.server.statistics.commands_processed
+    cluster.advance(1000)
+    producer = cluster.leader().client()
+    assert producer.ask("RPUSH a job") == [1]
+    cluster.heal()
+    cluster.advance(1000)
+    (refusal,) = client.take()
+    assert refusal.startswith(("-NOTLEADER", "-CLUSTERDOWN"))
+    assert client.transport.closed
+    assert producer.ask("LLEN a") == [1]
+    assert old.server.statistics.commands_processed == counted
+
+
+@pytest.mark.parametrize(
+    ("before", "line", "reply"),
+    [
+        ("MULTI", "RPOP a", "QUEUED"),
+        ("ACL SETUSER default -rpop", "RPOP a", "-NOPERM"),
+        ("PING", "RPOP a x", "-ERR value is"),
+        ("PING", "RPOPLPUSH a", "-ERR wrong number"),
+        ("CONFIG SET maxmemory 1", "RPOPLPUSH a b", "-OOM"),
+    ],
+)
+def test_an_empty_pop_passes_the_usual_checks(cluster: Cluster, before: str, line: str, reply: str) -> None:
+    client = cluster.leader().client()
+    client.ask(before)
+    cluster.advance(500)
+    client.take()
+    assert reply in str(client.ask(line)[0])
+
+
 def test_a_new_leader_answers_no_no_op_from_an_incomplete_state(cluster: Cluster) -> None:
     old = cluster.leader()
     assert old.client().ask("RPUSH a job") == [1]

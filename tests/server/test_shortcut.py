@@ -117,7 +117,7 @@ def test_shortcut_does_what_the_loop_does(
     make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     short = outcome(make_cluster, seed)
-    for name in ("run_gets", "run_writes"):
+    for name in ("run_gets", "run_writes", "run_empty_pop"):
         monkeypatch.setattr(Shortcut, name, lambda *_: None)
     for one, other in zip(short, outcome(make_cluster, seed), strict=True):
         assert one == other

@@ -12,6 +12,7 @@ from typing import Final
 import hiredis
 
 _BULK_STRING: Final = ord("$")
+_NULL: Final = b"$-1\r\n"
 _ONE_LINE: Final = frozenset(b"+:_")
 """First bytes of a status, an integer and a null."""
 _INCOMPLETE: Final = object()
@@ -44,7 +45,7 @@ class ReplyCounter:
             # The reply to a single GET is the most common chunk. Its header alone shows that it is whole.
             header_end = data.find(b"\r", 1, 12)
             length = len(data) - header_end - 4
-            if header_end > 0 and length >= 0 and data[1:header_end] == b"%d" % length:
+            if data == _NULL or (header_end > 0 and length >= 0 and data[1:header_end] == b"%d" % length):
                 return 1
         elif data[0] in _ONE_LINE and data.find(b"\n") == len(data) - 1:  # the reply to most single writes
             return 1
