@@ -23,7 +23,14 @@ from functools import partial
 from types import FrameType
 from typing import Final
 
-from ironkv.errors import MACHINE_IS_FULL, CommandError, NotAvailable, ReplyError, internal_error
+from ironkv.errors import (
+    MACHINE_IS_FULL,
+    CommandError,
+    LimitExceeded,
+    NotAvailable,
+    ReplyError,
+    internal_error,
+)
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.memory import machine_memory
 from ironkv.features.monitor import Monitors
@@ -37,7 +44,7 @@ from ironkv.resp.replies import Reply, size_of
 from ironkv.server.budget import Budget
 from ironkv.server.client import Client
 from ironkv.server.dry_runs import MeteredRequest
-from ironkv.server.read_timer import ReadEnded, ReadTimer
+from ironkv.server.read_timer import ReadTimer
 from ironkv.server.server import Server
 from ironkv.state.commands.costs.meter import RETAINED_FREE
 from ironkv.state.commands.costs.model import Cost
@@ -57,7 +64,6 @@ from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.commands.transactions import Unlogged, aborted, execute, refusal_of_write
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Database, ExpiryNotLogged
-from ironkv.state.lua.interpreter import LuaOutOfMemory
 from ironkv.state.machine.items import Later, Outcome, Prepared, Transaction
 from ironkv.state.tables import encoding_limits
 from ironkv.system import clock
@@ -550,10 +556,7 @@ class Runner:
         self, client: Client, command: Command, handler: Callable[[], Reply], is_long: bool
     ) -> Reply:
         read = partial(self._server.reads.call_limited, client, command, handler)
-        try:
-            return self._run_read(read, is_long)
-        except ReadEnded as error:  # Redis has no such limit, so no script expects to stop halfway
-            raise Refused(error.as_reply()) from None
+        return self._run_read(read, is_long)
 
     def queued_read(
         self, client: Client, command: Command, read: Callable[[], Reply], is_long: bool
@@ -593,7 +596,7 @@ def _run_command(context: Context, command: Command, db: Database, args: Args, n
         if command.leader_handler is not None:
             return command.leader_handler(db, args, now_ms, context)
         return carry_out_write(context, command, db, args, now_ms)
-    except LuaOutOfMemory as error:  # Redis has no such limit, so no script expects to stop halfway
+    except LimitExceeded as error:  # Redis has no such limit, so no script expects to stop halfway
         raise Refused(error.as_reply()) from None
     except CommandError as error:  # any other exception discards all effects of the call
         return error.as_reply()

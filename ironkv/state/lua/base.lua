@@ -198,6 +198,7 @@ end
 function globals.loadstring(...)
   local text, name = ...
   if not is_text(text) or not (name == nil or is_text(name)) then checked("loadstring", pcall(loadstring, ...)) end
+  if #(text .. "") > S.host.script_bytes then S.exceed("source text is too long: the limit is 4 MB") end
   local f, problem = compile(text .. "", (name or text) .. "")
   if f then return setfenv(f, G) end
   return nil, problem
@@ -266,7 +267,9 @@ for name, length_of in next, {
   local f = string[name]
   strings[name] = function(...)
     S.look()
-    if length_of(...) > BYTEWISE_MAX then raise_at("resulting string too large", 2, name) end
+    if length_of(...) > BYTEWISE_MAX then
+      S.exceed("resulting string too large: string." .. name .. " is limited to 32 MB, and %q to 8 MB")
+    end
     return checked(name, pcall(f, ...))
   end
 end
@@ -326,7 +329,9 @@ function tables.concat(...)
   if type(t) == "table" and (separator == nil or is_text(separator)) and is_index(from) and is_index(to) then
     from, to = from and int(from) or 1, to and int(to) or #t
     local separators = (to - from) * first_length(separator)
-    if separators > BYTEWISE_MAX then raise_at("resulting string too large", 2, "concat") end
+    if separators > BYTEWISE_MAX then
+      S.exceed("resulting string too large: table.concat is limited to 32 MB of separators")
+    end
     if to - from >= JOINED or separators > MANY then return checked("concat", pcall(joined, t, separator, from, to)) end
   end
   return checked("concat", pcall(table.concat, ...))

@@ -258,7 +258,7 @@ local function decoder(config)
     if #text >= 2 and find(sub(text, 1, 2), "%z") then
       error("JSON parser does not support UTF-16 or UTF-32", 0)
     end
-    if #text > MAX_BYTES then error("JSON text is too long", 0) end
+    if #text > MAX_BYTES then S.exceed("JSON text is too long: cjson.decode is limited to 32 MB") end
     text, at, depth = sub(text, 1, (find(text, "\0", 1, true) or 0) - 1), 1, 0
     local kind, result = token()
     if result == nil then result = container(kind) end

@@ -27,7 +27,7 @@ from typing import Any, Final, Protocol
 
 from lupa import lua51
 
-from ironkv.errors import CommandError, ReplyError
+from ironkv.errors import CommandError, LimitExceeded, ReplyError
 from ironkv.resp.doubles import format_float
 from ironkv.resp.replies import OK, ByProtocol, Reply
 from ironkv.state.lua.conversion import ToLua, error_of, read_written, room_for, short_array
@@ -83,7 +83,7 @@ _LEVELS: Final = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
 _returned_call = re.compile(rb"\breturn\s+[\w.:]+\s*\(.{0,100}")
 
 
-class LuaOutOfMemory(CommandError):
+class LuaOutOfMemory(LimitExceeded):
     """A script or its reply has exceeded Lua's memory. The caller must discard the script's writes."""
 
 
@@ -232,7 +232,7 @@ class Interpreter:
         args = keys + argv
         size = sum(map(len, args))
         if size > ARGUMENT_BYTES:
-            raise CommandError(f"ERR the script's arguments have more than {ARGUMENT_BYTES} bytes")
+            raise LimitExceeded(f"ERR the script's arguments have more than {ARGUMENT_BYTES} bytes")
         size += VALUE_BYTES * len(args)
         if size > LONG_BYTES and not self._has_room(size):
             raise LuaOutOfMemory(_NO_MEMORY)
@@ -352,6 +352,7 @@ class Interpreter:
         host = {
             b"call": self._call,
             b"call_many": self._call_many,
+            b"exceeded": self._exceeded,
             b"may": self._may,
             b"poll": self._poll,
             b"place_of_return": self._place_of_return,
@@ -376,6 +377,10 @@ class Interpreter:
             self._lua.compile(_source_of(name), name=f"={name}".encode())(sandbox)
             sandbox[b"ours"][f"={name}".encode()] = True
         return sandbox
+
+    def _exceeded(self, limit: bytes) -> None:
+        """Record why the sandbox is about to abort the script."""
+        self._problem = self._problem or LimitExceeded(f"ERR {limit.decode()}, and nothing was done")
 
     def _call_many(self, table: Any) -> Any:
         try:

@@ -33,6 +33,12 @@ local function stop()
   error(STOP, 0)
 end
 
+-- Abort the script for a limit that Redis does not have. No script expects to stop there, with half of its writes done.
+function S.exceed(limit)
+  host.exceeded(limit)
+  stop()
+end
+
 local function poll()
   if host.poll() then stop() end
   next_poll = clock() + POLL_S

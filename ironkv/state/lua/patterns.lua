@@ -190,8 +190,8 @@ end
 -- -- the functions
 
 -- Return the text and the pattern among the arguments, or nil if C will reject them.
-local function texts(name, text, pattern)
-  if type(pattern) == "string" and #pattern > LONGEST then S.raise_at("pattern is too long", 3, name) end
+local function texts(text, pattern)
+  if type(pattern) == "string" and #pattern > LONGEST then S.exceed("pattern is too long: the limit is 8 MB") end
   if is_text(text) and is_text(pattern) then return text .. "", pattern .. "" end
 end
 
@@ -223,7 +223,7 @@ end
 for _, name in ipairs({ "find", "match" }) do
   local is_find = name == "find"
   strings[name] = function(...)
-    local text, pattern = texts(name, ...)
+    local text, pattern = texts(...)
     if not text or is_quick(text, pattern) then return checked(name, pcall(raw[name], ...)) end
     local init, plain = select(3, ...)
     if is_find and (plain or not find(pattern, SPECIAL)) then return find_plain(text, pattern, init) end
@@ -232,7 +232,7 @@ for _, name in ipairs({ "find", "match" }) do
 end
 
 function strings.gmatch(...)
-  local text, pattern = texts("gmatch", ...)
+  local text, pattern = texts(...)
   if not text or is_quick(text, pattern) then return checked("gmatch", pcall(raw.gmatch, ...)) end
   local m, at = new_matcher(text, pattern), 1
   local function next_match()
@@ -280,7 +280,7 @@ local function replaced(text, pattern, replacement, most)
 end
 
 function strings.gsub(...)
-  local text, pattern = texts("gsub", ...)
+  local text, pattern = texts(...)
   local _, _, replacement, most = ...
   local is_callable = type(replacement) == "table" or type(replacement) == "function"
   if not text or not (is_text(replacement) or is_callable) or (most ~= nil and not tonumber(most)) then
@@ -294,7 +294,7 @@ function strings.gsub(...)
   end
   if is_callable then return substitute(text, pattern, replacement, most) end -- errors of a callback stay unchanged
   replacement = replacement .. ""
-  if #replacement > LONGEST then S.raise_at("resulting string too large", 2, "gsub") end
+  if #replacement > LONGEST then S.exceed("resulting string too large: a replacement is limited to 8 MB") end
   if (#text + 1) * #replacement > 16 * FEW then substitute = replaced end -- C copies it byte by byte for each match
   return checked("gsub", pcall(substitute, text, pattern, replacement, most))
 end

@@ -324,3 +324,24 @@ def test_a_costly_json_path_takes_the_writes_with_it(cluster, monkeypatch, path)
     script = "redis.pcall('JSON.GET','q','$..*');return(redis.call('DEL','q'))"
     assert "too much work" in exchange(cluster, client, f"EVAL {script} 0")[0]
     assert ask(cluster, "EXISTS q") == [1]
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    ("call", "named"),
+    [
+        ("cjson.decode,('1'):rep(2^25+1)", "32 MB"),
+        ("string.upper,('x'):rep(2^25+1)", "32 MB"),
+        ("table.concat,{1,2,3},('x'):rep(2^24+1)", "32 MB"),
+        ("string.match,'x',('x'):rep(2^23+1)", "8 MB"),
+        ("string.gsub,'x','x',('x'):rep(2^23+1)", "8 MB"),
+        ("loadstring,('x'):rep(2^22+1)", "4 MB"),
+        ("redis.call,'JSON.GET','doc','$.'..('x'):rep(2^16)", "65536 bytes"),
+        ("redis.call,'JSON.DEL','doc','$.'..('x'):rep(2^16)", "65536 bytes"),
+    ],
+)
+def test_a_script_that_meets_a_limit_after_a_pop_changes_nothing(cluster, call, named):
+    ask(cluster, "RPUSH q job", "JSON.SET doc $ 1")
+    script = f"EVAL redis.call('LPOP','q');return(pcall({call})) 0"
+    assert named in exchange(cluster, cluster.leader().client(), script)[0]
+    assert ask(cluster, "LLEN q") == [1]

@@ -20,8 +20,8 @@ PLANTS = (
     Plant(
         "a script that exceeds Lua's memory keeps its earlier writes",
         "features/scripts/runner.py",
-        "    except LuaOutOfMemory as error:",
-        "    except LuaOutOfMemory as error:\n        return error.as_reply()",
+        "    except LimitExceeded as error:",
+        "    except LimitExceeded as error:\n        return error.as_reply()",
         ("tests/features/scripts/test_scripts.py",),
     ),
 )

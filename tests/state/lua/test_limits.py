@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.errors import CommandError
+from ironkv.errors import CommandError, LimitExceeded
 from ironkv.resp.replies import Reply
 from ironkv.state.lua.interpreter import ARGUMENT_BYTES, MEMORY_BYTES, Interpreter
 from tests.profiles import in_turn
@@ -307,7 +307,8 @@ def test_a_script_thread_does_not_block_a_busy_one() -> None:
 def test_c_does_not_copy_huge_strings_byte_by_byte(call: str) -> None:
     """Such a call cannot be interrupted, not even by SCRIPT KILL."""
     script = f"local long, third = ('x'):rep(2^25 + 1), ('x'):rep(3e6) local text = {call}"
-    assert "resulting string too large" in str(run(interpreter, script))
+    with pytest.raises(LimitExceeded, match="resulting string too large"):
+        run(interpreter, script)
 
 
 def test_a_huge_string_may_be_formatted_without_quotes() -> None:

@@ -22,7 +22,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ironkv.errors import CommandError
+from ironkv.errors import CommandError, LimitExceeded
 from ironkv.state.rdb.formats.corrupt import Corrupt
 
 BYTES_MAX: Final = 512 << 20
@@ -239,4 +239,4 @@ def _too_large(size: int) -> str:
 
 
 def _cannot_grow(why: str) -> CommandError:
-    return CommandError(f"ERR problem inserting into filter: {why}. No item was added")
+    return LimitExceeded(f"ERR problem inserting into filter: {why}. No item was added")

@@ -22,7 +22,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ironkv.errors import CommandError
+from ironkv.errors import CommandError, LimitExceeded
 from ironkv.modules.json.state.nodes import Member
 from ironkv.modules.json.state.paths import JsonPath
 from ironkv.modules.json.state.selectors import (
@@ -64,7 +64,7 @@ def compile_path(text: bytes) -> JsonPath:
 
 def _compile(text: bytes) -> JsonPath:
     if len(text) > PATH_BYTES_MAX:
-        raise CommandError(f"ERR a JSON path may have at most {PATH_BYTES_MAX} bytes")
+        raise LimitExceeded(f"ERR a JSON path may have at most {PATH_BYTES_MAX} bytes")
     try:
         path = text.decode()
     except UnicodeDecodeError:

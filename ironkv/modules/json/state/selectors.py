@@ -15,7 +15,7 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from msgspec import Struct
 
-from ironkv.errors import CommandError
+from ironkv.errors import LimitExceeded
 from ironkv.modules.json.state.effort import Effort, TooMuchEffort
 from ironkv.modules.json.state.nodes import Member, absolute_index
 from ironkv.modules.json.state.text import Decoded
@@ -142,7 +142,7 @@ class PathRun:
         """Return the size by which a search is charged, and the result of `_compile`. Raises CommandError."""
         size = _pattern_size(pattern)
         if size > PATTERN_SIZE_MAX:
-            raise CommandError(_TOO_LARGE)
+            raise LimitExceeded(_TOO_LARGE)
         self.effort.spend(COMPILE_NS * (size + 10))
         compiled = _compile(pattern, PROGRAM_BYTES_MAX if self.effort.is_limited else 2 * PROGRAM_BYTES_MAX)
         if compiled is None:
@@ -211,7 +211,7 @@ def _compile(pattern: str, memory_bytes: int) -> Any:
             raise TooMuchEffort("memory", f"a regular expression may take {memory_bytes >> 20} MB") from None
         counts = _match_refused_counts(reason)
         if counts is not None and int(counts[1]) <= int(counts[2] or counts[1]):
-            raise CommandError(_TOO_LARGE) from None
+            raise LimitExceeded(_TOO_LARGE) from None
         return None
     finally:
         re2.purge()  # its cache would keep 128 expressions with up to 8 MB each

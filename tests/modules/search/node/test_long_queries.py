@@ -89,6 +89,6 @@ def test_a_query_ends_although_its_transaction_runs_in_the_script_thread(
     monkeypatch.setattr("ironkv.server.budget.SLICE_NS", 0)
     slow_queries(monkeypatch, node, READ_LIMIT_S)
     script = "EVAL return(redis.call('INCR','a')) 0"
-    replies = ask(node.client(), "MULTI", script, COUNT, "INCR a", "EXEC")[-1]
-    assert is_ended(replies[1])
-    assert replies[::2] == [1, 2]
+    *_, refusal, value = ask(node.client(), "MULTI", script, COUNT, "INCR a", "EXEC", "GET a")
+    assert is_ended(refusal.removeprefix("-EXECABORT Transaction discarded because of: "))
+    assert value is None
