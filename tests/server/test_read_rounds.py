@@ -174,14 +174,16 @@ def test_a_new_leader_answers_no_no_op_from_an_incomplete_state(cluster: Cluster
     old = cluster.leader()
     assert old.client().ask("RPUSH a job") == [1]
     cluster.crash("node1")  # before the followers have heard of the commit
-    cluster.automatic_disk = False
     while not any(node.driver.leading for node in cluster.nodes.values()):
+        cluster.now += 1
+        cluster.turn()
         for node in cluster.nodes.values():
-            if not any(each.driver.leading for each in cluster.nodes.values()):
-                node.finish()
-        cluster.advance(1)
-    client = cluster.leader().client().send("RPOP a")
-    cluster.automatic_disk = True
+            node.finish()
+        cluster.deliver("node2", "node3")
+        cluster.deliver("node3", "node2")
+    new = cluster.leader()
+    assert new.state_machine.applied == new.core.commit < old.core.commit
+    client = new.client().send("RPOP a")
     cluster.advance(100)
     assert client.take() == [b"job"]
 
