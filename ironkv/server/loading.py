@@ -3,7 +3,8 @@
 The check is a *gate*, which every request must pass before it runs. The gate is active in three cases:
 
 - The node is recovering its data from disk.
-- The node suspects that its data differs from that of the other replicas.
+- The node suspects that its data differs from that of the other replicas. Comparing them usually takes a
+  moment, so until then, the requests of applications wait instead, unless another node could serve them.
 - The node has just started, and may not yet have applied the log entry that sets a password
   (`startup_catch_up`). After a power failure, for example, the first node to restart cannot apply its last
   entries until a majority is back. Without the gate, it would serve any client without a password in that
@@ -16,6 +17,7 @@ from typing import Final
 
 from ironkv.errors import LOADING, WAITING, NotAvailable
 from ironkv.replication.reads.startup_catch_up import StartupCatchUp
+from ironkv.request_rules.outage import is_for_operators
 from ironkv.server.client import Client
 from ironkv.server.clients import Clients
 from ironkv.server.states import Gate, Verdict
@@ -37,6 +39,7 @@ class LoadingGate(Gate):
         self._catch_up = catch_up
         catch_up.ended.subscribe(self._follow)
         clients.group.events.serving_changed.subscribe(self._follow)
+        clients.group.events.role_changed.subscribe(self._follow)
         self._follow()
 
     def _follow(self) -> None:
@@ -45,6 +48,7 @@ class LoadingGate(Gate):
             clients.open_gate(self)
         else:
             clients.close_gate(self)
+            clients.release(self)  # those that have waited for a comparison may now get LOADING
 
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
         # The state may be back before the client's next request. So MULTI passes, and the transaction fails
@@ -52,7 +56,11 @@ class LoadingGate(Gate):
         is_served = command.name == "MULTI" or command.aborts_multi or _is_for_anybody(command)
         if is_served:
             return command
-        reason = self._clients.group.waits_for_operator
+        group = self._clients.group
+        may_wait = group.leading or group.settings.forwards
+        if may_wait and group.awaits_comparison and not (command.is_poll or is_for_operators(command)):
+            return None
+        reason = group.waits_for_operator
         return NotAvailable(WAITING + reason) if reason else LOADING
 
 

@@ -198,3 +198,21 @@ def test_info_names_a_script_that_causes_an_outage(make_cluster: Maker) -> None:
     assert b"busy_script_milliseconds" not in outage.read("INFO health")
     outage.cluster.clock.ns += 4 * 10**9
     assert b"busy_script_milliseconds:40" in outage.read("INFO health")
+
+
+@pytest.mark.parametrize("delay_ms", range(0, 250, 50))
+def test_a_write_is_not_sent_for_a_client_that_leaves_after_the_outage(
+    make_cluster: Maker, delay_ms: int
+) -> None:
+    """The proxy looks at its waiting clients only four times a second."""
+    outage = Outage(make_cluster, "proxy")
+    cluster = outage.cluster
+    outage.hang_disks(OUTAGE_MS)
+    outage.codes("INCR n", ms=1_000 + delay_ms)
+    cluster.automatic_disk = True
+    while outage.proxy.proxy.shards.first.is_in_outage:
+        cluster.advance(1)
+    before = outage.read("GET n")
+    outage.half_close()
+    cluster.advance(1_000)
+    assert outage.read("GET n") == before

@@ -56,8 +56,10 @@ def test_effect_that_fails_everywhere_is_skipped(make_cluster: Maker, size: int)
     client = cluster.leader().client()
     fetching = refetches(cluster)
     with with_a_bug():
-        assert run(client, INCR).startswith("-UNKNOWN")
+        send_script(client, INCR)
+        cluster.settle()
     cluster.advance(500)
+    assert client.take()[0].startswith("-UNKNOWN")
     assert not suspects(cluster)
     assert not fetching
     assert client.ask("MGET before key7 after") == [[b"1", b"7", b"1"]]
@@ -83,13 +85,15 @@ def test_suspect_leader_serves_no_data_and_runs_no_script(make_cluster: Maker) -
         cluster.turn()
     send_script(later, "return redis.call('SET', 'later', 1)")
     cluster.settle()
-    assert [reply.split()[0] for reply in client.take()] == ["-UNKNOWN", "-LOADING", "-UNKNOWN"]
-    assert later.take() == [LOADING]
+    reader = leader.client()
+    assert client.take() == later.take() == reader.ask("GET key7") == []
     assert blocked.take()[0].startswith("-UNBLOCKED")
-    assert client.ask("GET key7", "SET a 1", "MULTI", "SET b 1") == [LOADING, LOADING, b"OK", LOADING]
+    assert leader.client().ask("CONFIG GET timeout") == [LOADING]
+    assert leader.proposals.waiting_origins() >= {later.connection}
     until(cluster, lambda: not suspects(cluster))
-    assert client.ask("SET c 1", "EXEC")[1].startswith("-EXECABORT")
-    assert client.ask("EXISTS later a b c") == [0]
+    failed, *others = client.take()
+    assert (failed.split()[0], others) == ("-UNKNOWN", [b"7", 9])
+    assert (later.take(), reader.take()) == ([b"OK"], [b"7"])
 
 
 def test_follower_with_a_wrong_state_fetches_it_again(make_cluster: Maker) -> None:
@@ -250,8 +254,9 @@ def test_an_exception_in_a_write_is_compared_and_reported(
         return new_list(db, *arguments)
 
     monkeypatch.setattr(lists, "new_list", fail_once)
-    reply = client.ask(*requests)[-1]
+    client.send(*requests)
     until(cluster, lambda: not victims and not suspects(cluster))
+    reply = client.take()[-1]
     assert [name for name, node in cluster.nodes.items() if node.scheduler.internal_errors.first] == failing
     if len(failing) == 1:
         assert (reply in (b"job", [b"job"]), fetching) == (True, failing)

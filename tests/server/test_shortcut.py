@@ -58,8 +58,8 @@ NODE_STATES: dict[str, tuple[Callable[[VirtualNode], object], str, Callable[[Vir
         lambda node: node.group.events.transfer_changed(False)
     ),
     "suspect state": (
-        lambda node: (node.state_machine.set_suspect(1), node.group.stop_serving()),
-        "-LOADING",
+        lambda node: node.state_machine.set_suspect(1),
+        "",
         lambda node: node.state_machine.set_suspect(0),
     ),
 }  # fmt: skip

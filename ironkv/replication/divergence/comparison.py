@@ -13,6 +13,9 @@ immediately, by logging a special entry. The suspect member needs a decision eve
 that case, once all voters have answered, the leader's data counts as right. A leader that is suspect itself
 first hands over to a voter that is not, if there is one.
 
+Until the decision, a suspect leader is in an outage (`request_rules.outage`): new requests, waiting batches
+and the replies of applied ones all wait, so that one faulty write costs the other clients only a pause.
+
 The messages are:
 
     member → leader   DIGEST     version, index, digest    the newest digest, repeated every few seconds
@@ -129,6 +132,12 @@ class ReplicaComparison(ReplyReceiver):
     def _on_serving_changed(self) -> None:
         """Check the state later: this event may come in the middle of an entry."""
         self._group.events.applied.subscribe(self._on_applied)
+        if not self._group.is_suspect:  # a snapshot may have replaced the data, which confirms no reply
+            self._end_doubt(is_confirmed=False)
+
+    def _end_doubt(self, *, is_confirmed: bool) -> None:
+        self._group.proposals.in_flight.end_doubt(is_confirmed=is_confirmed)
+        self._group.wake()
 
     def _on_applied(self, size: int) -> None:
         """Stop serving if an effect has failed since the last call."""
@@ -137,7 +146,7 @@ class ReplicaComparison(ReplyReceiver):
         index = group.machine.suspect_index
         if index not in (0, self._suspect_index) and not group.persistence.refetching.active:
             self._suspect_index = index
-            group.stop_serving()
+            group.events.state_suspect()
             group.scheduler.run_later(0.0, self.check)  # later, because it may enter the driver
 
     def check(self) -> None:
@@ -151,6 +160,7 @@ class ReplicaComparison(ReplyReceiver):
         group = self._group
         if group.persistence.refetching.active:
             self._reports.pop(self._me, None)
+            self._end_doubt(is_confirmed=False)
             if not self._has_other_voters():
                 log.error(
                     "this node's data differed only from replicas that are no longer members: keeping the "
@@ -248,6 +258,7 @@ class ReplicaComparison(ReplyReceiver):
     def _trust(self, reason: str) -> None:
         group = self._group
         log.warning("serving data again: %s", reason)
+        self._end_doubt(is_confirmed=True)
         group.machine.set_suspect(0)
         self._suspect_index = 0
         self._suspects.pop(self._me, None)
@@ -271,7 +282,7 @@ class ReplicaComparison(ReplyReceiver):
         group = self._group
         if group.leading and not group.driver.transferring:
             with contextlib.suppress(NotAvailable):
-                group.driver.transfer(target)
+                group.driver.transfer(target, drains=False)  # no batch is logged while the data is suspect
 
     # -- on the leader
 
@@ -293,8 +304,13 @@ class ReplicaComparison(ReplyReceiver):
             self._retry_ms *= 2
         self._requested_at = applied
         self._retry_at = now + self._retry_ms
-        group.proposals.close_batch()
-        group.submit_item(self, Effects([]), FREE)  # it is logged as `effects.CHECK`
+        check = Effects([])  # it is logged as `effects.CHECK`
+        if group.is_suspect:
+            group.proposals.add_first(check)
+            group.wake()
+        else:
+            group.proposals.close_batch()
+            group.submit_item(self, check, FREE)
 
     def _have_all_reported(self, failed_at: int) -> bool:
         """Return whether all reachable members have hashed the same entry, at or after `failed_at`."""

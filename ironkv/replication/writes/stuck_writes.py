@@ -14,7 +14,8 @@ A disk that is merely slow, or that hangs, is no such cause. It may recover at a
 make the workers of a job queue exit. New writes are held instead (`request_rules.outage`).
 
 A script that runs in a thread keeps all other writes from committing, so its time counts as well. But once it
-has passed `busy-reply-threshold`, new writes are not held, because they are to get BUSY.
+has passed `busy-reply-threshold`, new writes are not held, because they are to get BUSY. The time in which
+the leader waits for a comparison of its data counts, too.
 
 A blocking pop gets no error, but the leader logs no further entry in that time. The pop can therefore still
 be cancelled when its worker times out and disconnects. Otherwise each retry would take a job with it.
@@ -44,7 +45,7 @@ class StuckWrites:
         group = self._group
         core = group.driver.core
         slow_batch = group.proposals.slow_batch
-        is_idle = core.commit == core.last_index and slow_batch is None
+        is_idle = core.commit == core.last_index and slow_batch is None and not group.awaits_comparison
         has_advanced = core.commit != self._commit or slow_batch not in (None, self._slow_batch)
         if not group.leading or is_idle or has_advanced:
             self._commit = core.commit

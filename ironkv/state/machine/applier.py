@@ -33,6 +33,7 @@ from ironkv.state.tables import encoding_limits
 
 log = logging.getLogger(__name__)
 
+_INTERNAL: Final = "ERR internal error, see the node's log"
 _NO_COMMAND: Final = "an entry contains a {} instead of a command: upgrade this node"
 _GUARDS: Final[list[WriteGuard]] = provided(lambda module: module.write_guards)[::-1]
 """Checks with which modules reject writes. They are reversed, because each one wraps the one before it."""
@@ -154,7 +155,7 @@ class Applier:
             raise error
         if isinstance(error, EffectsFailed):
             self.failed_effects += error.count
-            return None  # the state may have diverged, so no client gets this reply
+            return CommandError(_INTERNAL)  # the client gets UNKNOWN instead (`writes.in_flight`)
         if isinstance(error, LOCAL_FAILURES) or type(item) is not list:
             raise self._fault(error) from error  # other replicas may have succeeded
         if isinstance(error, CommandError):
@@ -163,7 +164,7 @@ class Applier:
             return error.as_reply()  # drop the traceback, which would form a reference cycle
         self._keyspace.counters.write_error = error
         log.error("entry %d: %r failed", self._keyspace.applied_index, item[0], exc_info=error)
-        return CommandError("ERR internal error, see the node's log")
+        return CommandError(_INTERNAL)
 
     def _fault(self, error: Exception) -> FatalInternalError:
         return FatalInternalError(f"entry {self._keyspace.applied_index} could not be applied: {error!r}")

@@ -57,9 +57,9 @@ PLANTS = (
     Plant(
         "a reply is given twice",
         "replication/writes/in_flight.py",
-        "                at += count\n",
-        "                if len(batches) > 1:\n"
-        "                    owner.deliver(replies[at : at + count])\n                at += count\n",
+        "            at += count\n",
+        "            if len(self.batches) > 1:\n"
+        "                owner.deliver(replies[at : at + count])\n            at += count\n",
         (WHOLE,),
     ),
     Plant(
