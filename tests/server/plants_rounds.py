@@ -13,9 +13,9 @@ PLANTS = (
         ROUNDS,
     ),
     Plant(
-        "rounds: a new leader finds a no-op before it has applied the earlier terms",
+        "rounds: a no-op is found although a committed entry is not applied",
         "replication/group.py",
-        " and driver.applied_term == core.hard.term",
+        " and self.machine.applied == core.log.commit",
         "",
         ROUNDS,
     ),

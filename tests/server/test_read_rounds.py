@@ -188,6 +188,18 @@ def test_a_new_leader_answers_no_no_op_from_an_incomplete_state(cluster: Cluster
     assert client.take() == [b"job"]
 
 
+def test_a_no_op_does_not_miss_a_write_that_a_follower_has_shown(cluster: Cluster) -> None:
+    leader = cluster.leader()
+    leader.group.pin_state(lambda reason: None)  # as a long read-only script does
+    leader.client().ask("RPUSH a job")
+    assert cluster.nodes["node2"].client().ask("LLEN a") == [1]
+    client = leader.client().send("RPOP a")
+    cluster.settle()
+    leader.group.pin_state(None)
+    cluster.settle()
+    assert client.take() == [b"job"]
+
+
 def test_a_cached_value_is_not_older_than_its_invalidation(cluster: Cluster) -> None:
     leader = cluster.leader()
     client = leader.client()
