@@ -39,9 +39,12 @@ ROUNDS: Final = 12
 """Rounds of each workload in each pair. The number is even, so that each version goes first equally often."""
 SETTINGS: Final = {
     "snapshot": {"after_work_ms": 1 << 40},
-    "raft": {"election_timeout_ms": 2_000, "heartbeat_ms": 250},
+    "raft": {"election_timeout_ms": 2_000, "heartbeat_ms": 250, "reads": "read_index"},
 }
-"""Settings that keep snapshots and elections out of the rounds, even on a busy machine."""
+"""Settings that keep snapshots and elections out of the rounds, even on a busy machine.
+
+The read mode is that of most clusters. With "auto", two versions may choose different modes on one machine.
+"""
 SLOWDOWN: Final = Path(__file__).with_name("slowdown")
 LEADER: Final = "leader's CPU time"
 MEAN: Final = f"{LEADER}: mean of all workloads"
