@@ -97,12 +97,10 @@ def test_the_limit_of_normal_clients_closes_one_that_does_not_read(
 
 
 @pytest.mark.parametrize("setting", ["proto-max-bulk-len", "client-query-buffer-limit"])
-def test_a_request_above_a_limit_closes_the_client(
-    proxy: VirtualProxy, app: Application, setting: str
-) -> None:
+def test_a_request_above_a_limit_is_refused(proxy: VirtualProxy, app: Application, setting: str) -> None:
     configure(proxy, setting, "1mb")
     assert app.ask(f"SET k {'x' * (MEGABYTE // 2)}") == [b"OK"]
     app.send(f"SET k {'y' * 2 * MEGABYTE}")
     proxy.cluster.advance(300)
-    assert app.is_closed
-    assert proxy.client().ask("STRLEN k") == [MEGABYTE // 2]
+    [error, size] = app.ask("STRLEN k")
+    assert (setting in error, size) == (True, MEGABYTE // 2)

@@ -99,15 +99,15 @@ def test_nothing_more_runs_for_a_client_whose_link_the_leader_resets(
     """The kernel sends a reset instead of an orderly close if the node has not read all input."""
     operator = cluster.leader().client()
     [id_] = app.ask("CLIENT ID")
-    assert app.ask("INCR n") == [1]
+    assert app.ask("INCR n", "WATCH " + " ".join(map(str, range(3_000)))) == [1, b"OK"]
     [end] = request_links(proxy)
     end.is_cut = True
     if is_evicted:
         assert operator.ask("CONFIG SET maxmemory-clients 1mb") == [b"OK"]
-        app.send("SET n " + "2" * (2 << 20))
+        cluster.advance(300)
     else:
         assert operator.ask(f"CLIENT KILL ID {id_}") == [1]
-        app.send("INCR n")
+    app.send("INCR n")
     cluster.advance(100)
     end.reset(ConnectionResetError())
     cluster.advance(1_000)

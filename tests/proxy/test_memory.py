@@ -46,8 +46,9 @@ def test_the_largest_client_is_closed(cluster: Cluster) -> None:
     proxy = VirtualProxy(cluster, maxmemory_clients=1 << 20)
     small = proxy.client()
     large = proxy.client()
-    small.raw(b"*2\r\n$4\r\nECHO\r\n$9000000\r\n" + bytes(100_000))
-    large.raw(b"*2\r\n$4\r\nECHO\r\n$9000000\r\n" + bytes(2_000_000))
+    queued = b"*2\r\n$4\r\nECHO\r\n$10000\r\n%b\r\n" % bytes(10_000)
+    small.raw(b"MULTI\r\n" + queued * 10)
+    large.raw(b"MULTI\r\n" + queued * 200)
     assert (small.is_closed, large.is_closed) == (False, True)
 
 

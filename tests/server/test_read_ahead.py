@@ -141,7 +141,7 @@ def test_the_buffers_of_all_clients_are_limited_at_once(cluster: Cluster) -> Non
     for client in clients:  # no time passes
         send_all(client, encode(["SET", "a", bytes(2_000_000)])[:-10])
         assert sum(each.memory for each in leader.server.clients.by_id.values()) <= 9 << 20
-    assert sum(not client.transport.aborted for client in clients) == 4
+    assert sum(client.connection.parser.buffered_bytes > 0 for client in clients) == 4
 
 
 @pytest.mark.parametrize(
@@ -154,7 +154,7 @@ def test_every_buffer_counts_for_the_limit(cluster: Cluster, data: bytes) -> Non
     client.ask("CONFIG SET maxmemory-clients 3mb")
     send_all(client, data)
     cluster.advance(300)
-    assert client.transport.aborted
+    assert client.transport.aborted or "larger than maxmemory-clients" in client.take()[0]
 
 
 def test_the_leader_limits_the_replies_for_clients_of_other_nodes(cluster: Cluster) -> None:
@@ -169,4 +169,4 @@ def test_the_buffers_are_limited_by_default(make_cluster: Maker, monkeypatch: py
     monkeypatch.setattr("ironkv.system.cgroups.memory_limit", lambda: 8 << 20)
     client = make_cluster(1, maxmemory=0).boot().elect().client()
     send_all(client, encode(["SET", "a", bytes(2_000_000)]))
-    assert client.transport.aborted
+    assert client.take() == ["-ERR the request is larger than maxmemory-clients (1048576 bytes)"]

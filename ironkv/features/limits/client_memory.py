@@ -16,6 +16,7 @@ from typing import Final
 from ironkv.features.limits.spared_replies import SparedReplies
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.request_rules.buffer_limits import eviction_rank
+from ironkv.resp.request_limits import crowded_out
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
@@ -120,7 +121,7 @@ def evict(sizes: dict[Client, int], maximum: int) -> tuple[int, int]:
 
     `sizes` has the bytes that count for each client. Clients with CLIENT NO-EVICT or with empty buffers are
     never closed, and `eviction_rank` orders the others. Return the number of closed clients, and the bytes
-    that count afterwards.
+    that count afterwards. A client whose buffers are mostly one incomplete request loses only that request.
     """
     used = sum(sizes.values())
     evicted = 0
@@ -130,6 +131,10 @@ def evict(sizes: dict[Client, int], maximum: int) -> tuple[int, int]:
 
     for client in sorted(sizes, key=rank, reverse=True) if used > maximum else ():
         if used > maximum and sizes[client] and not client.no_evict:
+            if 2 * (refusable := client.parser.refusable_bytes) > sizes[client]:
+                used -= refusable
+                client.parser.refuse(crowded_out("maxmemory-clients"))
+                continue
             queue = client.state(TransactionQueue)
             if queue is not None and client.authenticated and 2 * queue.bytes > sizes[client]:
                 used -= queue.bytes

@@ -8,6 +8,7 @@ below, which share a `ClientContext`. Each component uses only those that are fu
     group_sender    sends these requests together, as a request group
     link_keeper     sets up new links, passes on push messages, and handles the loss of a link
     responder       passes on the replies, and tracks the connection state, such as the database
+    size_check      refuses a request that is too large, before it has arrived
     invalidations   empties the application's client-side cache if invalidations may have been lost
 """
 
@@ -26,6 +27,7 @@ from ironkv.proxy.client.invalidations import Invalidations
 from ironkv.proxy.client.link_keeper import LinkKeeper
 from ironkv.proxy.client.request_queue import RequestQueue
 from ironkv.proxy.client.responder import Responder
+from ironkv.proxy.client.size_check import SizeCheck
 from ironkv.proxy.cluster.shard import ProxyShard
 from ironkv.proxy.core import ProxyCore
 from ironkv.proxy.requests import is_write
@@ -39,7 +41,15 @@ MakeSocket: TypeAlias = Callable[[ProxyCore, SocketOwner], ClientSocket]
 class ProxyClient(ClientPart):
     """One client of the proxy. Implements `ServedClient` and `SocketOwner`, which document its methods."""
 
-    __slots__ = ("_dispatcher", "_has_abandoned", "_invalidations", "_is_scheduled", "_keeper", "_sender")
+    __slots__ = (
+        "_dispatcher",
+        "_has_abandoned",
+        "_invalidations",
+        "_is_scheduled",
+        "_keeper",
+        "_sender",
+        "_size_check",
+    )
 
     def __init__(
         self,
@@ -52,6 +62,7 @@ class ProxyClient(ClientPart):
         client = ClientContext(proxy, self, socket, state or ConnectionState(), queue or RequestQueue(socket))
         super().__init__(client)
         self._has_abandoned = False
+        self._size_check = SizeCheck(client)
         self._is_scheduled = False
         self._invalidations = Invalidations(client)
         responder = Responder(client, self._invalidations)
@@ -138,7 +149,8 @@ class ProxyClient(ClientPart):
         self._socket.close(last)
 
     def evict(self) -> None:
-        self._socket.evict()
+        if not self._size_check.drop_incomplete(self.memory):
+            self._socket.evict()
 
     def on_leave(self) -> None:
         """Count this client in the statistics if it has disconnected with a write still unanswered.
@@ -285,6 +297,7 @@ class ProxyClient(ClientPart):
                     return
                 has_parsed = True
                 self._queue.refill()
+                self._size_check.check()
                 if socket.is_half_closed:  # for example, the client has come and gone during an election
                     self.on_leave()
 

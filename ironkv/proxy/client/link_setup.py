@@ -7,17 +7,22 @@ why a pipeline of ordinary commands would not be safe.
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterator
+from itertools import chain
+from math import ceil
 from typing import Final
 
 from ironkv.proxy import replies
+from ironkv.proxy.cluster.large_requests import are_large, encode_in_pieces
 from ironkv.proxy.cluster.link import encode
-from ironkv.resp.parser import UNAUTHENTICATED_ARGUMENTS, UNAUTHENTICATED_BULK
+from ironkv.resp.parser import UNAUTHENTICATED_ARGUMENTS, UNAUTHENTICATED_BULK, wire_size
 from ironkv.state.commands.table import Args
 
 PIECE_BYTES: Final = UNAUTHENTICATED_BULK
 """Maximum bytes in one argument of IRONKV RESTORE. A node accepts no longer argument before the login."""
 PART_BYTES: Final = 32 << 10
 """Approximate bytes of subscriptions in one IRONKV RESTORE (`in_parts`)."""
+_RESTORE: Final = [b"IRONKV", b"RESTORE"]
 _REQUEST_BYTES: Final = 32
 """Approximate bytes of an encoded SUBSCRIBE without its name."""
 _OF_SUBSCRIPTIONS: Final = frozenset(
@@ -37,11 +42,29 @@ USERS_SPREAD_S: Final = 2.0
 _PASSING: Final = (*NOT_NOW, b"-TRYAGAIN ", b"-ERR internal error", NODE_IS_FULL)
 
 
-def restore_request(requests: list[Args]) -> Args:
+class _LargeRestore(Collection[bytes]):
+    """Words of an IRONKV RESTORE that are made while it is sent, so that a transaction is not held twice."""
+
+    def __init__(self, requests: list[Args]) -> None:
+        self._requests = requests
+
+    def __len__(self) -> int:
+        return len(_RESTORE) + ceil(wire_size(self._requests) / PIECE_BYTES)
+
+    def __iter__(self) -> Iterator[bytes]:
+        return chain(_RESTORE, encode_in_pieces(self._requests, PIECE_BYTES))
+
+    def __contains__(self, word: object) -> bool:
+        return any(each == word for each in self)
+
+
+def restore_request(requests: list[Args]) -> Collection[bytes]:
     """Return the IRONKV RESTORE that runs these requests, and fails as a whole if one of them fails."""
+    if are_large(requests):
+        return _LargeRestore(requests)
     wire = encode(requests)
     pieces = [wire[at : at + PIECE_BYTES] for at in range(0, len(wire), PIECE_BYTES)]
-    return [b"IRONKV", b"RESTORE", *pieces]
+    return [*_RESTORE, *pieces]
 
 
 def in_parts(requests: list[Args]) -> list[list[Args]]:
@@ -67,7 +90,7 @@ def in_parts(requests: list[Args]) -> list[list[Args]]:
     return parts if requests else []
 
 
-def needs_login_first(request: Args) -> bool:
+def needs_login_first(request: Collection[bytes]) -> bool:
     """Return whether a request has more arguments than a node accepts before the login."""
     return len(request) > UNAUTHENTICATED_ARGUMENTS
 

@@ -12,11 +12,13 @@ connects for each request would use up the proxy's local ports.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import chain
 from typing import Final, NamedTuple, Protocol, TypeAlias, cast
 
 import hiredis
 
+from ironkv.proxy.cluster.large_requests import are_large, encode_in_pieces
 from ironkv.proxy.replies import PUSH
 from ironkv.resp.spans import ReplySplitter
 from ironkv.state.commands.table import Args
@@ -39,6 +41,8 @@ WAITING_PROBES: Final = (range(2, 4), 1, 5)
 A dead link is closed within 8 s, which leaves time to resume the request.
 """
 
+Wire: TypeAlias = bytes | Iterator[bytes]
+"""Encoded requests: as a whole, or in pieces that are made when the node is ready for them."""
 OnReply: TypeAlias = Callable[[bytes], None]
 """Receives the encoded reply to a request of the proxy itself."""
 
@@ -145,13 +149,18 @@ def encode(requests: Iterable[Args]) -> bytes:
     return b"".join(parts)
 
 
+def encode_any(requests: list[Args]) -> Wire:
+    """Encode requests that may be too large to be held twice (`large_requests`)."""
+    return encode_in_pieces(requests) if are_large(requests) else encode(requests)
+
+
 class NodeLink(asyncio.Protocol):
     """Connection to a node. Requests can be written at once, and are sent when the connection is made."""
 
     __slots__ = (
-        "_address", "_asked", "_early", "_failures", "_has_replied", "_is_in_parts", "_is_paused",
-        "_is_waiting", "_owner", "_splitter", "_transport", "accepts_stale", "failure", "ip", "is_ended",
-        "is_resolving", "is_stale",
+        "_address", "_asked", "_failures", "_has_replied", "_is_full", "_is_in_parts", "_is_paused",
+        "_is_waiting", "_network", "_owner", "_splitter", "_transport", "_unsent", "accepts_stale", "failure",
+        "ip", "is_ended", "is_resolving", "is_stale",
     )  # fmt: skip
 
     def __init__(
@@ -177,8 +186,11 @@ class NodeLink(asyncio.Protocol):
         self._has_replied = False
         self._owner = owner
         self._transport: asyncio.Transport | None = None
-        self._early: list[bytes] = []
-        """Requests that were written before the connection was made."""
+        self._network = network
+        self._unsent: Iterator[bytes] | None = None
+        """Requests that wait for the connection to be made, or for the node to read; None if none do."""
+        self._is_full = False
+        """Whether the transport's write buffer is above its limit."""
         self._splitter = ReplySplitter()
         self._asked: OnReply | None = None
         """Function that waits for the reply to `ask`."""
@@ -206,21 +218,37 @@ class NodeLink(asyncio.Protocol):
     def is_aborted(self) -> bool:
         return self._owner is _NOBODY
 
-    def ask(self, request: Args, then: OnReply) -> None:
+    def ask(self, request: Collection[bytes], then: OnReply) -> None:
         """Send one of the proxy's own requests, and pass its reply to `then` instead of to the link's owner.
 
         No other request may be in flight on the link. There is deliberately no way to pipeline such requests,
         because a node could reject the first one and still run the others.
         """
         self._asked = then
-        self.write(encode([request]))
+        self.write(encode([request]) if isinstance(request, list) else encode_in_pieces([request]))
 
-    def write(self, data: bytes) -> None:
+    def write(self, data: Wire) -> None:
         """Send encoded requests, whose replies go to the owner."""
-        if self._transport is None:
-            self._early.append(data)
-        else:
-            self._transport.write(data)
+        if isinstance(data, bytes):
+            if self._transport is not None and self._unsent is None:
+                self._transport.write(data)
+                return
+            data = iter([data])
+        self._unsent = data if self._unsent is None else chain(self._unsent, data)
+        self._write_unsent()
+
+    def _write_unsent(self) -> None:
+        """Pass pieces to the transport until its buffer is full."""
+        while self._unsent is not None and self._transport is not None and not self._is_full:
+            if self._transport.is_closing():  # it drops all writes, and `connection_lost` follows
+                return
+            piece = next(self._unsent, None)
+            if piece is not None:
+                self._transport.write(piece)
+                continue
+            self._unsent = None
+            if self.is_ended:
+                self._transport.write_eof()
 
     def end_requests(self) -> bool:
         """Half-close the connection. Return False if that is impossible, as it is with TLS."""
@@ -228,7 +256,8 @@ class NodeLink(asyncio.Protocol):
             return False
         if not self.is_ended:
             self.is_ended = True
-            self._transport.write_eof()
+            if self._unsent is None:
+                self._transport.write_eof()
         return True
 
     def pause(self) -> None:
@@ -249,6 +278,7 @@ class NodeLink(asyncio.Protocol):
         self._transport = None
         self._owner = _NOBODY
         self._asked = None
+        self._unsent = None
         if transport is not None:
             transport.abort()
 
@@ -289,10 +319,16 @@ class NodeLink(asyncio.Protocol):
             self.abort()
         else:
             send_probes(transport, *IDLE_PROBES)
-            if self._early:
-                self._transport.write(b"".join(self._early))
-        self._early.clear()
+            self._write_unsent()
         self._owner.on_connected()
+
+    def pause_writing(self) -> None:
+        self._is_full = True
+
+    def resume_writing(self) -> None:
+        self._is_full = False
+        if self._unsent is not None:  # a transport may call this from within `write`
+            self._network.call_later(0, self._write_unsent)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None

@@ -8,6 +8,7 @@ import pytest
 
 from ironkv.features.limits.client_memory import evict
 from ironkv.features.limits.timeouts import close_idle, close_slow
+from ironkv.resp.parser import Parser
 from ironkv.server.connection import Connection
 from ironkv.server.statistics import SAMPLES, Statistics
 from tests.node.virtual import Maker
@@ -74,6 +75,7 @@ def test_clients_that_do_not_read_are_closed() -> None:
 def sizes(*fakes):
     for fake in fakes:
         fake.state = lambda kind: None
+        fake.parser = Parser()
     return {fake: fake.memory for fake in fakes}
 
 
@@ -97,7 +99,7 @@ def test_maxmemory_clients_applies_at_once(make_cluster: Maker) -> None:
     leader = make_cluster().boot().elect()
     client = leader.client()
     large = leader.client()
-    large.raw(b"*2\r\n$3\r\nGET\r\n$4000000\r\n" + b"x" * 3_000_000)
+    large.ask("WATCH " + " ".join(map(str, range(3_000))))
     client.ask("CONFIG SET maxmemory-clients 1mb")
     leader.cluster.advance(1_500)
     assert b"evicted_clients:1\r\n" in client.ask("INFO stats")[0]

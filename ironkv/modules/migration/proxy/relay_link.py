@@ -23,7 +23,7 @@ from ironkv.proxy.client.client_socket import ClientSocket
 from ironkv.proxy.client.connection_state import ConnectionState
 from ironkv.proxy.client.reply_counter import ReplyCounter
 from ironkv.proxy.client.request_queue import RequestQueue
-from ironkv.proxy.cluster.link import LinkOwner, NodeAddress, encode
+from ironkv.proxy.cluster.link import LinkOwner, NodeAddress, encode_any
 from ironkv.proxy.cluster.link_queue import LinkQueues, Urgency
 from ironkv.proxy.replies import ERROR, OK, PUSH
 from ironkv.proxy.requests import INVALID, PLAIN, Handling, command_of, plan_group
@@ -117,7 +117,7 @@ class RelayLink(LinkOwner):
         self._is_plain = handling is PLAIN and not needs_look and not any(map(is_scan, group))
         self.owed = size
         scripts.prepare(group, state)
-        self.connection.write(encode(group))
+        self.connection.write(encode_any(group))
 
     def _closes_in_place_of(self, args: Args) -> bool:
         """Return whether to close the client's connection instead of sending a blocking command to Redis.
