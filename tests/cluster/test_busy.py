@@ -70,8 +70,8 @@ def test_long_read_ends_with_an_error_and_causes_no_election(
         client = stack.enter_context(Client("127.0.0.1", port, 60.0))
         if in_transaction:
             replies = client.pipeline([("MULTI",), ("INCR", "count"), read, ("INCR", "count"), ("EXEC",)])
-            first, error, second = replies[-1]
-            assert (first, second) == (1, 2)
+            error = str(replies[-1]).removeprefix("EXECABORT Transaction discarded because of: ")
+            assert admin.call("EXISTS", "count") == 0
         else:
             (error,) = client.pipeline([read])
         assert is_ended(error), str(error)[:200]
