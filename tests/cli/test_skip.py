@@ -29,8 +29,8 @@ from tests.cli.conftest import STAMP_MS, Builder
 
 pytestmark = pytest.mark.system
 
-POISON = msgpack.packb((99, STAMP_MS, [[b"SET", b"of", b"the future"]]))
-"""Batch with a format version that does not exist."""
+POISON = msgpack.packb((1, STAMP_MS, [[b"BROKEN", b"by", b"a bug"]]))
+"""Batch with a command that does not exist, at a feature level that this version supports."""
 
 
 def append(builder: Builder, data: bytes) -> Entry:
@@ -69,8 +69,8 @@ def test_failing_entry_is_shown_and_skipped(builder: Builder, capsys: pytest.Cap
     assert main(["skip", str(path)]) == 1
     shown = capsys.readouterr().out
     assert "entry 6 of term 1 cannot be applied" in shown
-    assert "batch format 99" in shown
-    assert "the future" in shown
+    assert "the command BROKEN" in shown
+    assert "a bug" in shown
     (command,) = re.findall(r"ironkv skip (.* --checksum \w+)", shown)
     assert shlex.split(command) == arguments(path, poison)
 

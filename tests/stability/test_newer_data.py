@@ -6,6 +6,7 @@ The tests lower this version's feature level, so that the recording of 1.0.0rc1 
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from pathlib import Path
 from typing import Any, Final
@@ -122,3 +123,20 @@ def test_format_of_an_archive(folder: Path, capsys: pytest.CaptureFixture[str]) 
     check_refusal(folder, "archive verify ARCHIVE", capsys)
     (folder / "archive" / "archive.json").write_text(json.dumps({"format": 2, "other": "fields"}))
     check_refusal(folder, "archive verify ARCHIVE", capsys)
+
+
+def test_snapshot_from_the_leader_is_not_blamed_on_its_disk(
+    make_cluster: Maker, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = make_cluster(snapshot={"trailing_log_entries": 0})
+    leader = cluster.boot().elect("node1")
+    leader.client().ask("SET a 1")
+    cluster.crash("node3")
+    shutil.rmtree(cluster.path / "node3")
+    leader.keyspace.feature_level = feature_level.LEVEL + 1
+    leader.client().ask("BGSAVE")
+    cluster.advance(1_000)
+    leader.keyspace.feature_level = feature_level.LEVEL
+    cluster.boot("node3").advance(1_000)
+    assert re.search(f"from node1 was rejected: .*{NEWER}", caplog.text)
+    assert "sender's disk" not in caplog.text
