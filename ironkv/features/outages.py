@@ -12,7 +12,6 @@ the end of the connection.
 
 from __future__ import annotations
 
-import logging
 from typing import Final
 
 from ironkv.errors import NotAvailable
@@ -23,8 +22,6 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 from ironkv.state.commands.table import WRITE, Args, Command
-
-log = logging.getLogger(__name__)
 
 DROPPED: Final = NotAvailable("CLUSTERDOWN the client has left during an outage, and nothing was done")
 """Outcome of a dropped write. The client has gone, so only the audit log and the statistics see it."""
@@ -119,17 +116,13 @@ class Outages(Feature):
                 client.forget()  # the outage may end before the event loop reports the close
 
     def _drop_unlogged(self) -> None:
-        """Take the writes of closed connections out of the batches, and abort such a client's script."""
+        """Take the writes of closed connections out of the batches."""
         proposals = self.group.proposals
         origins = proposals.waiting_origins() - self._dropped
         gone = {each for each in origins if isinstance(each, Client) and each.lost}
         self._dropped |= gone
-        if gone and proposals.drop(gone, DROPPED):
-            log.warning(
-                "aborting a long script and discarding its writes, because its client has disconnected. If "
-                "the client has timed out, give it a longer timeout, or let the script do less in each call"
-            )
-            self.group.request_unpin(DROPPED)
+        if gone:
+            proposals.drop(gone, DROPPED)
 
     def waiting_clients(self) -> int:
         """Return the number of applications that wait because there is no leader, or it cannot commit."""

@@ -41,6 +41,7 @@ class CarelessClient:
                 attack.send(Attacker(connect, kill_scripts, stack, refusals))
         except (NotDone, InDoubt) as error:
             self._recorder.event(NOTE, f"{attack.name} was not sent to its end: {error}")
+            kill_scripts()  # an endless script outlives its connection
         except Violation as error:
             self._recorder.violation(f"{attack.name} at {endpoint.name}: {error}")
         self._recorder.event(DETAIL, attack.name, refusals=sorted(refusals))

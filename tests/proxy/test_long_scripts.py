@@ -85,12 +85,16 @@ def test_a_write_that_waits_in_a_batch_is_dropped(outage: Outage, requests: str,
     assert outage.read("GET runs") == (b"1" if cause == "script" else None)
 
 
-def test_a_long_script_is_aborted_when_its_client_leaves(outage: Outage, caplog) -> None:
-    start_script(outage, 8_000, outage.client)
-    outage.cluster.advance(OUTAGE_MS)
+def test_a_running_script_outlives_its_client_but_the_retries_do_not(outage: Outage) -> None:
+    """Otherwise a client with a timeout could never clear a backlog, and would keep the cluster paused."""
+    start_script(outage, 12_000, outage.client)
+    for _ in range(2):
+        outage.cluster.advance(OUTAGE_MS)
+        give_up(outage)
+        outage.client.raw(request(b"EVAL", LONG, b"0"))
+    outage.cluster.advance(2_000)
     give_up(outage)
-    assert outage.codes("GET runs") == [None]
-    assert caplog.text.count("aborting a long script") == 1
+    assert outage.codes("GET runs") == [b"1"]
 
 
 def test_a_script_shorter_than_an_outage_answers_a_client_that_has_half_closed(outage: Outage) -> None:
