@@ -94,7 +94,8 @@ def test_a_running_script_outlives_its_client_but_the_retries_do_not(outage: Out
         outage.client.raw(request(b"EVAL", LONG, b"0"))
     outage.cluster.advance(2_000)
     give_up(outage)
-    assert outage.codes("GET runs") == [b"1"]
+    outage.cluster.advance(20_000)
+    assert outage.read("GET runs") == b"1"
 
 
 def test_a_script_shorter_than_an_outage_answers_a_client_that_has_half_closed(outage: Outage) -> None:
