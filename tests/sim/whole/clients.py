@@ -222,11 +222,9 @@ class Client(Caller):
             # The disk became full between EXEC and the run of its scripts.
             op.kind = "get"
             reply = reply[1]
-        has_read = op.kind == "append and get" and isinstance(reply, list)
-        if has_read and (is_ended(reply[1]) or OUT_OF_MEMORY in str(reply[1])):
-            # The write takes effect without the read.
-            op.kind = "append"
-            reply = reply[0]
+        if op.kind == "append and get" and isinstance(reply, list):
+            is_aborted = is_ended(reply[1]) or OUT_OF_MEMORY in str(reply[1])
+            must(not is_aborted, f"a transaction has written, although its read was aborted: {reply}")
         is_timeout = request.commands[0][0].upper() == b"BLPOP" and reply is None
         if is_timeout and self._transport is not None and self._transport.may_be_unblocked:
             # CLIENT UNBLOCK also ends a BLPOP that waits for a leader, and so has never seen the list.

@@ -1,8 +1,8 @@
 """Long reads: the signal of a blocked event loop arrives while a read looks up a key.
 
 No time passes meanwhile. Most signals only make further reads wait for the Raft timer. In runs with scenes,
-some also say that the read has taken a part of the leader's limit, or all of it. Then the read must end.
-Others find that the read has taken the free memory.
+some also say that the read has taken a part of the leader's limit, or all of it. Then the read must end,
+unless it belongs to a logged transaction. Others find that the read has taken the free memory.
 A signal may also arrive as any request begins, and then makes all further requests wait.
 """
 
@@ -62,7 +62,12 @@ class LongReads:
             grow(process, frame, [0, 1 << 20], free=self._growth.randint(-1, 0))
             return
         is_delivered = signal(process, frame, part * timer.limit_s)
-        if is_delivered and part == 1.0 and timer.is_replaceable and not is_script_on_loop:
+        if (
+            is_delivered
+            and part == 1.0
+            and timer.is_replaceable
+            and not (is_script_on_loop or timer.is_exempt)
+        ):
             self._must_end = True
 
     def _begin_request(self, name: bytes) -> Command | None:
