@@ -15,6 +15,8 @@ cluster, so `CommandAttempts` gives up after two leaders were lost (`request_rul
 from __future__ import annotations
 
 import re
+import socket
+import ssl
 import time
 from collections.abc import Iterable, Sequence
 from typing import Final, Self, TypeAlias
@@ -138,6 +140,22 @@ class ClusterClient:
         self._client = None
         self._named_leader = None
         self._db = 0
+
+    def hang_up(self, timeout_s: float) -> Reply:
+        """Close the sending side after an interrupted call, and return the call's reply; None without one.
+
+        A node takes that as the sign that the client has left. A TLS connection cannot be half-closed.
+        """
+        try:
+            if self._client is None or isinstance(self._client.socket, ssl.SSLSocket):
+                return None
+            self._client.socket.shutdown(socket.SHUT_WR)
+            self._client.set_timeout(timeout_s)
+            return self._client.read()
+        except (OSError, InvalidReply):
+            return None
+        finally:
+            self.close()
 
     def find_leader(self) -> Access:
         """Wait for a leader, and return its address and login. Raises as `pipeline` does."""

@@ -8,9 +8,10 @@ from typing import Any
 
 from rich.markup import escape
 
+from ironkv import exit_status
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.cluster_client import ClusterClient
-from ironkv.admin.client.connection import Argument, ErrorReply, mapped, maps
+from ironkv.admin.client.connection import Argument, ErrorReply, Reply, mapped, maps
 from ironkv.admin.diagnosis.node_status import leader_of
 from ironkv.admin.local.cluster import NeverHappened, wait_for
 from ironkv.cli import arguments, output
@@ -27,6 +28,8 @@ TIMEOUT_S = 30.0
 """Seconds to wait for a leader that accepts a change, and for the end of a transfer."""
 ANSWER_S = 60.0
 """Seconds to wait for the reply to a change. The cluster times out sooner, with a more helpful error."""
+WITHDRAWAL_S = 5.0
+"""Seconds to wait for that reply after Ctrl+C."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -178,7 +181,24 @@ def _change(access: Access, *command: Argument) -> None:
     gone, and a second TRANSFER would depose the new leader. Raises ErrorReply and OSError.
     """
     with ClusterClient(access, patience_s=TIMEOUT_S, answer_s=ANSWER_S, any_node=True) as cluster:
-        cluster.call(*command, repeatable=False)
+        try:
+            cluster.call(*command, repeatable=False)
+        except KeyboardInterrupt:
+            raise Refused(
+                _after_interruption(cluster.hang_up(WITHDRAWAL_S)), exit_status.INTERRUPTED
+            ) from None
+
+
+def _after_interruption(reply: Reply) -> str:
+    """Return what Ctrl+C has done, given the reply that the change got afterwards."""
+    if reply == "OK":
+        return "interrupted too late: the change was made"
+    if isinstance(reply, ErrorReply) and reply.code != "UNKNOWN":
+        return "interrupted: nothing was changed"
+    return (
+        "interrupted, and the outcome is unknown: the change is withdrawn only if the leader notices the "
+        "interruption before the change begins. Check `ironkv members`"
+    )
 
 
 def _leader(access: Access) -> str | None:

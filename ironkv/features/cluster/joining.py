@@ -102,7 +102,8 @@ class Joining(Feature):
         members = book.rules.located(book.addresses)
         if status.leader is None and is_second_voter(node.decode(), address, members, status.last_index):
             return described_members(self.group, client)
-        return _followed_by(change_members(self.group, addition), partial(self._on_result, client))
+        result = change_members(self.group, addition, client.has_input_ended)
+        return _followed_by(result, partial(self._on_result, client))
 
     def _check_proof(self, client: Client, request: Args, proof: bytes) -> None:
         """Use up the client's challenge. Raises CommandError unless the proof is for it and the request."""

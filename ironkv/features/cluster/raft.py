@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.features.acl.stale_logins import provisional_login
 from ironkv.features.cluster.status import is_transferring, raft_status
@@ -43,7 +45,7 @@ class RaftCommands(Feature):
         # Only RAFT TRANSFER in a transaction gets here without the round, because it cannot wait for one.
         if self._must_catch_up(client) and provisional_login(client, self.server.freshness_checks):
             raise CommandError("TRYAGAIN this node has not confirmed the login with the leader yet")
-        return change_members(self.group, args[1:])
+        return change_members(self.group, args[1:], client.has_input_ended)
 
     @serves("RAFT|STATUS")
     def status(self, client: Client, args: Args) -> Reply:
@@ -132,11 +134,11 @@ def described_members(group: Group, client: Client) -> Reply:
     ]
 
 
-def change_members(group: Group, words: Args) -> Reply | ReplyFuture:
+def change_members(group: Group, words: Args, has_left: Callable[[], bool]) -> Reply | ReplyFuture:
     """Request a membership change, and reply OK once it is done. Raises CommandError and NotAvailable.
 
     `words` is <ADD | JOIN> id host port cluster_port [STANDBY], PROMOTE id, REMOVE id, or TRANSFER [id]
-    [FORCE].
+    [FORCE]. The request is withdrawn if `has_left` returns True before the change begins.
     """
     if not group.settings.cluster.enabled:
         raise CommandError("ERR this node is not part of a cluster")
@@ -144,4 +146,4 @@ def change_members(group: Group, words: Args) -> Reply | ReplyFuture:
     check_request(words)
     if group.loading:
         raise group.redirects.no_quorum()
-    return group.membership.request(words)
+    return group.membership.request(words, has_left)

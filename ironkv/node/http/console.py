@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import shutil
+from concurrent.futures import Future
 from importlib.resources import files
 from typing import TYPE_CHECKING, Any, Final
 
@@ -24,6 +25,7 @@ from ironkv.node.http.node_api import Busy
 from ironkv.node.http.peer_client import PeerClient
 from ironkv.state.types.value_types import VALUE_TYPES
 from ironkv.system import clock
+from ironkv.system.http_port import wait_while_connected
 from ironkv.system.internal_errors import start_task
 
 if TYPE_CHECKING:
@@ -188,9 +190,17 @@ class Console:
         if not all(words):
             raise web.HTTPBadRequest(text=f"this needs {', '.join(CHANGES[change])}\n")
         client = client_address(request)
-        under_way = await self._ask(lambda: self._source.change_members([change, *words], client))
+        result: Future[str] = Future()
+
+        async def change_members() -> str:
+            try:
+                await self._ask(lambda: self._source.change_members([change, *words], client, result))
+                return await asyncio.wrap_future(result)
+            finally:
+                result.cancel()
+
         try:
-            refused = await asyncio.wait_for(asyncio.wrap_future(under_way), CHANGE_TIMEOUT_S)
+            refused = await wait_while_connected(request, change_members(), CHANGE_TIMEOUT_S)
         except TimeoutError:
             raise web.HTTPGatewayTimeout(
                 text="the outcome is not known yet: check the members with RAFT MEMBERS to see whether the "

@@ -138,27 +138,25 @@ class NodeAdapter:
             "events": list(node.group.stats.events),
         }
 
-    def change_members(self, words: list[str], client: str) -> Future[str]:
-        future: Future[str] = Future()
-        future.set_running_or_notify_cancel()  # so that the HTTP thread cannot cancel it
+    def change_members(self, words: list[str], client: str, result: Future[str]) -> None:
         encoded = [word.encode("utf-8", "surrogateescape") for word in words]
 
         def done(reply: object) -> None:
             name = f"RAFT {words[0].upper()}"
             self._node.features.audit.record(b"default", client, name, encoded[1:], result_of(reply))
-            future.set_result(str(reply) if isinstance(reply, ReplyError) else "")
+            with contextlib.suppress(InvalidStateError):  # the HTTP thread may cancel at any time
+                result.set_result(str(reply) if isinstance(reply, ReplyError) else "")
 
         try:
             if words[0] == "remove":
                 self._check_removal(words[1])
-            reply = raft.change_members(self._node.group, encoded)
+            reply = raft.change_members(self._node.group, encoded, result.cancelled)
         except ReplyError as error:
             reply = error
         if isinstance(reply, ReplyFuture):
             reply.then(done)
         else:
             done(reply)
-        return future
 
     def _check_removal(self, member: str) -> None:
         """Raise CommandError if the voters that would remain have no majority now.

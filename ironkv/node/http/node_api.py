@@ -58,11 +58,12 @@ class NodeApi(Protocol):
         Call this on the node's event loop.
         """
 
-    def change_members(self, words: list[str], client: str) -> Future[str]:
+    def change_members(self, words: list[str], client: str, result: Future[str]) -> None:
         """Run RAFT ADD, PROMOTE, REMOVE or TRANSFER. Call this on the node's event loop.
 
-        `words` begins with the subcommand. The future's result is "" on success, and otherwise the error
-        message. It may take many seconds, because the change needs the agreement of other nodes.
+        `words` begins with the subcommand. `result` gets "" on success, and otherwise the error message.
+        That may take many seconds, because the change needs the agreement of other nodes. Cancelling `result`
+        withdraws a change that has not begun.
         """
 
     def note_wrong_token(self, client: str) -> None:

@@ -8,6 +8,11 @@ members.
 If the connection to the leader breaks before the reply, the follower checks whether its own configuration
 already shows the requested change. It runs a ReadIndex round first, because its configuration might otherwise
 be older than the request.
+
+A request may wait for 30 s before it begins, for example because a node is down. An operator who presses
+Ctrl+C in that time no longer wants the change, so a request that has not begun is *withdrawn* when its client
+leaves. A follower tells the leader about that, and the leader's reply still says what has happened. The
+leader also withdraws the requests of a follower whose connection breaks.
 """
 
 from __future__ import annotations
@@ -38,6 +43,9 @@ TIMEOUT_MS: Final = 30_000.0
 CHECK_MS: Final = 5_000.0
 """Time in ms for which a follower checks for the result after a lost reply. It allows for an election."""
 UNKNOWN: Final = "UNKNOWN the membership change has started, but its outcome is unknown; check RAFT MEMBERS"
+WITHDRAWN: Final = "TRYAGAIN nothing was changed: the connection was closed before the change could begin"
+WITHDRAW: Final = b"WITHDRAW"
+"""First word of the request `WITHDRAW number`, with which a node takes back a forwarded request."""
 Wanted = Callable[[Configuration], Configuration]
 
 
@@ -65,13 +73,15 @@ class MembershipTransport(Protocol):
         """Send a frame to a node. Return False if the node is not connected."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _PendingChange:
     """Pending request: this node carries it out, or has forwarded it to the leader."""
 
     arguments: list[bytes]
     respond: Callable[[str], None]
     """Callback for the result: an error, or "" for success. It is called once."""
+    has_left: Callable[[], bool]
+    """Returns whether the request's client has left."""
     deadline: float
     begun: bool = False
     obstacle: str = "another change is still in progress"
@@ -82,6 +92,8 @@ class _PendingChange:
     """Leader to which the request was forwarded."""
     is_lost: bool = False
     """Whether the connection to that leader broke. The reply may still come, over another connection."""
+    is_withdrawal_sent: bool = False
+    """Whether that leader was told that the client has left."""
     poll: _StateCheck | None = None
 
 
@@ -105,16 +117,24 @@ class Membership:
         self._driver = driver
         self._requests: list[_PendingChange] = []
         self._passed_on: dict[int, _PendingChange] = {}
+        self._awaited: set[tuple[str, bytes]] = set()
+        """Node and number of each request that was forwarded to this node, and whose client still waits."""
         # Random at each start: a reply to a request from before a restart must not match a new request.
         self._number = random.SystemRandom().getrandbits(62)
 
-    def request(self, arguments: list[bytes]) -> Reply | ReplyFuture:
+    def request(
+        self, arguments: list[bytes], has_left: Callable[[], bool] = lambda: False
+    ) -> Reply | ReplyFuture:
         """Run a RAFT subcommand, or forward it to the leader. Return OK, an error, or a future for them.
 
         `arguments` is one of `ADD id host port cluster_port [STANDBY]`, `PROMOTE id`, `REMOVE id` and
         `TRANSFER [id]`. JOIN is like ADD, but fails instead of changing the address of a member.
+        `has_left` returns whether the client has left. Cancelling the future also withdraws the request.
         """
-        future = ReplyFuture()
+        if arguments[0] != b"TRANSFER" and has_left():
+            return _error(WITHDRAWN)
+        future = ReplyFuture(on_cancel=self._withdraw_abandoned)
+        future.on_end_of_input = self._withdraw_abandoned
         at_once: list[Reply] = []
 
         def respond(error: str) -> None:
@@ -123,10 +143,13 @@ class Membership:
             future.resolve(reply)
             self._env.wake()
 
+        def is_abandoned() -> bool:
+            return future.done or has_left()
+
         if self._driver.leading:
-            self._request(arguments, respond)
+            self._request(arguments, respond, is_abandoned)
         else:
-            self._pass_on(arguments, respond)
+            self._pass_on(arguments, respond, is_abandoned)
         return at_once[0] if at_once else future
 
     @property
@@ -137,7 +160,12 @@ class Membership:
     # -- from and to other nodes
 
     def _pass_on(
-        self, arguments: list[bytes], respond: Callable[[str], None], *, yielded: bool = False
+        self,
+        arguments: list[bytes],
+        respond: Callable[[str], None],
+        has_left: Callable[[], bool],
+        *,
+        yielded: bool = False,
     ) -> None:
         leader = self._driver.core.leader
         self._number += 1
@@ -149,13 +177,20 @@ class Membership:
         # The leader's own timeout expires before this one, so that the leader reports the outcome.
         deadline = self._env.monotonic_ms() + 1.2 * TIMEOUT_MS
         self._passed_on[self._number] = _PendingChange(
-            arguments, respond, deadline, yielded=yielded, leader=leader
+            arguments, respond, has_left, deadline, yielded=yielded, leader=leader
         )
 
     def on_request(self, peer: str, request: wire.MembershipRequest) -> None:
         """Handle a request that another node has forwarded."""
+        if len(request.arguments) == 2 and request.arguments[0] == WITHDRAW:
+            self._awaited.discard((peer, request.arguments[1]))
+            self._withdraw_abandoned()
+            return
+        origin = (peer, b"%d" % request.number)
+        self._awaited.add(origin)
 
         def respond(error: str) -> None:
+            self._awaited.discard(origin)
             self._transport.send_frame(peer, wire.membership_reply(request.number, error))
 
         try:
@@ -168,7 +203,7 @@ class Membership:
         elif peer not in self._driver.core.configuration.everybody:
             respond(f"ERR {peer} is not a member of the cluster")
         else:
-            self._request(request.arguments, respond)
+            self._request(request.arguments, respond, lambda: origin not in self._awaited)
 
     def on_reply(self, peer: str, answer: wire.MembershipReply) -> None:
         request = self._passed_on.get(answer.number)
@@ -178,18 +213,35 @@ class Membership:
 
     def on_peer_lost(self, peer: str) -> None:
         """Handle a broken connection to `peer`. A leader that has removed itself closes it immediately."""
+        self._awaited = {origin for origin in self._awaited if origin[0] != peer}
         for request in self._passed_on.values():
             if request.leader == peer and not request.is_lost:
                 request.is_lost = True
                 request.deadline = min(request.deadline, self._env.monotonic_ms() + CHECK_MS)
 
+    def _withdraw_abandoned(self) -> None:
+        """End the requests that have not begun and whose clients have left, or ask the leader to."""
+        for number, request in self._passed_on.items():
+            if not request.is_withdrawal_sent and request.has_left():
+                # A number of its own: 1.0.0rc1 replies with an error, which is not the request's result.
+                self._number += 1
+                frame = wire.membership_request(self._number, [WITHDRAW, b"%d" % number])
+                request.is_withdrawal_sent = self._transport.send_frame(request.leader, frame)
+        abandoned = [each for each in self._requests if not each.begun and each.has_left()]
+        self._requests = [each for each in self._requests if each not in abandoned]
+        for request in abandoned:
+            request.respond(WITHDRAWN)
+
     # -- on the leader
 
-    def _request(self, arguments: list[bytes], respond: Callable[[str], None]) -> None:
+    def _request(
+        self, arguments: list[bytes], respond: Callable[[str], None], has_left: Callable[[], bool]
+    ) -> None:
         if arguments[0] == b"TRANSFER":
             self._transfer(arguments, respond)
             return
-        self._requests.append(_PendingChange(arguments, respond, self._env.monotonic_ms() + TIMEOUT_MS))
+        deadline = self._env.monotonic_ms() + TIMEOUT_MS
+        self._requests.append(_PendingChange(arguments, respond, has_left, deadline))
         self.poll()
 
     def _transfer(self, arguments: list[bytes], respond: Callable[[str], None]) -> None:
@@ -219,6 +271,7 @@ class Membership:
 
     def poll(self) -> None:
         """Continue with the oldest request. The node calls this often, and when the members have changed."""
+        self._withdraw_abandoned()
         now = self._env.monotonic_ms()
         for number, request in list(self._passed_on.items()):
             # A node that passed on its own removal (`yielded`) was the leader when the request came, so its
@@ -228,8 +281,8 @@ class Membership:
             if found or now > request.deadline:
                 del self._passed_on[number]
                 request.respond("" if found else UNKNOWN)
-        while self._requests and self._advance(self._requests[0], now):
-            self._requests.pop(0)
+        while self._requests and self._advance(oldest := self._requests[0], now):
+            self._requests = [each for each in self._requests if each is not oldest]
 
     def _found(self, request: _PendingChange) -> bool:
         """Return whether a ReadIndex round has shown the change to be done. If not, start another round."""
@@ -276,7 +329,7 @@ class Membership:
         """Forward this node's removal to the next leader. Return False while no leader is known."""
         if self._driver.core.leader is None:
             return False
-        self._pass_on(request.arguments, request.respond, yielded=True)
+        self._pass_on(request.arguments, request.respond, request.has_left, yielded=True)
         return True
 
     def _hands_over(self, request: _PendingChange) -> bool:

@@ -10,12 +10,14 @@ import socket
 import threading
 from concurrent.futures import Future
 from contextlib import closing, contextmanager
+from types import SimpleNamespace
 
 import pytest
 
 from ironkv.admin.client.connection import maps
 from ironkv.config.settings import HttpSection
 from ironkv.node.http import command_runner, server
+from ironkv.node.http.node_adapter import NodeAdapter
 from ironkv.testing import free_ports, wait_for
 from tests.node.exceptions import never_fails
 from tests.node.http.conftest import TOKEN, get, settled
@@ -99,6 +101,22 @@ def wait_until_missed(asked, down):
 
     with asked.connect() as client:
         wait_for(is_missed, f"{asked.id} has lost its connection to {down.id}")
+
+
+def test_a_waiting_change_of_members_ends_with_its_page(make_cluster):
+    cluster = make_cluster().boot()
+    leader = cluster.elect()
+    healthy, down = cluster.followers()
+    cluster.isolate(down.id)
+    cluster.advance(3000)
+    leader.client().send(f"RAFT REMOVE {healthy.id}")  # the console's change waits behind this one
+    result = Future()
+    adapter = SimpleNamespace(_node=leader)
+    NodeAdapter.change_members(adapter, ["add", "node9", "10.0.0.1", "7009", "8009"], "console", result)
+    assert result.cancel()
+    cluster.heal()
+    cluster.advance(5000)
+    assert leader.core.configuration.everybody == {leader.id, down.id}
 
 
 def test_every_console_refuses_to_remove_a_healthy_node_while_another_is_down(with_token):
