@@ -138,6 +138,15 @@ def test_the_parser_skips_exactly_the_refused_requests(size: int) -> None:
     assert (names, parser.idle) == ([b"A", b"set", b"B", b"c", b"D"], True)
 
 
+def test_a_skipped_value_is_not_taken_for_a_request() -> None:
+    value = encode(["FLUSHALL"])
+    header = head(len(value))
+    parser = Parser(10)
+    parser.skip_refused(RejectedName.because)
+    chunks = header[:-1], header[-1:], value, b"\r\nPING\r\n"
+    assert [parser.feed(chunk) for chunk in chunks] == [[], [[b""]], [], [[b"PING"]]]
+
+
 @pytest.mark.parametrize("size", [1, 5, 4096])
 def test_pieces_make_up_the_requests(size: int) -> None:
     requests = [[b"SET", b"", bytes(300_000 if size > 5 else 30)], [b"PING"]]

@@ -43,22 +43,39 @@ def test_a_follower_that_has_restarted_resumes_idle_subscribers(
 
 
 @pytest.mark.usefixtures("never_in_turn")
-def test_the_progress_leaves_before_the_leadership(proxy: VirtualProxy, app: Application) -> None:
+def test_the_progress_leaves_before_the_leadership(
+    proxy: VirtualProxy, app: Application, monkeypatch: pytest.MonkeyPatch
+) -> None:
     cluster = proxy.cluster
     app.ask("SET first v", "SUBSCRIBE a")
     save(proxy, "node2")
     cluster.cut = {("node2", "node1"), ("node2", "node3")}
-    cluster.leader().client().send("RAFT TRANSFER node3")
+    leader = cluster.leader()
+    leader.do(lambda: leader.driver.transfer("node3"))
+    cluster.settle()
     link_of(proxy).is_cut = True  # the proxy will hear of node3 first
-    cluster.heal()
-    cluster.advance(50)
-    proxy.connect_s = 1.0  # thousands of other links are ahead
-    cluster.advance(200)
-    proxy.kill("node2")
-    cluster.boot("node2").advance(200)
-    cluster.elect("node2")
-    cluster.advance(3_000)
+    with monkeypatch.context() as patch:
+        patch.setattr(SubscriptionLink, "_connect", lambda self: None)  # thousands of other links are ahead
+        cluster.heal()
+        cluster.advance(200)
+        proxy.kill("node2")
+        cluster.boot("node2").advance(200).elect("node2")
+        cluster.advance(500)
+    cluster.advance(1_000)
     assert (links_at(cluster), app.is_closed) == (["node2"], False)
+
+
+def test_a_new_leader_knows_whether_subscribers_are_still_arriving(
+    proxy: VirtualProxy, app: Application
+) -> None:
+    """It does not hand over before they have, if it is told to stop."""
+    app.ask("SUBSCRIBE a")
+    assert not proxy.cluster.leader().features.subscription_links.is_resuming
+    move_to(proxy, "node3")
+    links = proxy.cluster.leader().features.subscription_links
+    assert links.is_resuming
+    proxy.cluster.advance(1_500)
+    assert not links.is_resuming
 
 
 def restart_all(proxy: VirtualProxy, *, copy: tuple[Path, Path] | None = None) -> None:
