@@ -3,6 +3,8 @@
 Each client pushes to a list of its own, again and again, and gives each attempt `TIMEOUT_MS`. Only the last
 attempt and those from before the leader held new writes may take effect, however long the disks hang. On the
 proxy's fail-fast port, the attempts must be refused once the outage has begun.
+
+In some runs, a long script causes the outage instead of the disks.
 """
 
 from __future__ import annotations
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
 TIMEOUT_MS: Final = 2_000.0
 COPIES_MAX: Final = 2
 """The first attempt, which is logged before any write is held, and the last one, whose client still waits."""
+SCRIPT_SHARE: Final = 0.4
+LONG_SCRIPT: Final = b"redis.call('INCR', 'first in the log') return redis.call('DEL', 'last')"
 RETRYING_SHARE: Final = 0.85
 """Share of the hang in which clients time out. A client that gave up just as the disks return, which drifting
 clocks make up to a tenth earlier, could leave one more copy."""
@@ -83,6 +87,13 @@ class _ProxyClient(asyncio.Protocol):
             self.attempt()
 
 
+def _may_run_script(cluster: Cluster, leader: Computer) -> bool:
+    """Draw whether a script causes the outage. With a `busy-reply-threshold`, it would cause none."""
+    assert leader.process is not None
+    has_threshold = leader.process.settings.limits.busy_reply_threshold > 0
+    return not has_threshold and cluster.knobs.chance("long script").random() < SCRIPT_SHARE
+
+
 def hanging_disks(cluster: Cluster, leader: Computer, chance: Random) -> None:
     """Let all disks hang, or those of the followers, and count the copies of each client's write."""
     world = cluster.world
@@ -100,11 +111,16 @@ def hanging_disks(cluster: Cluster, leader: Computer, chance: Random) -> None:
     with Tcp(cluster, chance).applied():
         world.run_until(world.now + 200)
         ends_at = world.now + hang_ms
-        outages.hang(cluster, hang_ms, spared=spared)
-        cluster.order(leader, [[b"DEL", b"last"], [b"INCR", b"first in the log"]])
+        if _may_run_script(cluster, leader):
+            cluster.script_time.forced_ms = hang_ms
+            cluster.order(leader, [[b"EVAL", LONG_SCRIPT, b"0"]])
+        else:
+            outages.hang(cluster, hang_ms, spared=spared)
+            cluster.order(leader, [[b"DEL", b"last"], [b"INCR", b"first in the log"]])
         for client in clients:
             world.after(chance.uniform(0, 2_000 * outage.SLOW_COMMIT_S), client.attempt)
         world.run_until(ends_at - 1_000)
+        cluster.script_time.forced_ms = 0.0
         must(site is None or site.reply.startswith(b"-"), "the fail-fast port lets a write wait in an outage")
         world.run_until(ends_at + 2 * TIMEOUT_MS)
         reader = Caller(cluster, "the counter of copies")

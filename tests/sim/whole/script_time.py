@@ -32,16 +32,20 @@ class ScriptTime:
         self._slow_share = chance.choice((0.02, 0.1, 0.4))
         self._thread_ms = chance.choice((2, 15, 60))
         self._stopwatch = stopwatch
+        self.forced_ms = 0.0
+        """Time that each script with a command takes in the thread; 0 if the times are drawn."""
 
     def thread_run(self, longest_ms: float) -> tuple[float, float]:
         """Draw the ms for which a run in the thread lasts before its commands, and after them."""
+        if self.forced_ms:
+            return self.forced_ms, 0.0
         whole_ms = min(self._chance.expovariate(1 / self._thread_ms), longest_ms)
         before_ms = whole_ms * self._chance.random()
         return before_ms, whole_ms - before_ms
 
     def delays_reads(self) -> bool:
         """Draw whether the requests that are sent during a run reach the node only together with its end."""
-        return self._chance.random() < 0.4
+        return not self.forced_ms and self._chance.random() < 0.4
 
     @contextlib.contextmanager
     def applied(self) -> Iterator[None]:
@@ -58,7 +62,9 @@ class ScriptTime:
                 self._stopwatch.is_stopped = False
 
         def timed_call(calls: ScriptCommands, args: Args) -> Reply:
-            if self._chance.random() < self._slow_share:
+            if self.forced_ms:
+                self._stopwatch.advance(max(SLOW_CALLS_MS) / 1000)
+            elif self._chance.random() < self._slow_share:
                 self._stopwatch.advance(self._chance.choice(SLOW_CALLS_MS) / 1000)
             return call(calls, args)
 
