@@ -317,6 +317,10 @@ class VirtualNode(OpenNode):
         self.writing = None
         if persist is None:
             return False
+        if self.journal.is_misplaced:  # the journal's thread would retry in real time
+            self.writing = persist
+            self.persistence.writer.full = True
+            return False
         ended: SimpleQueue[BaseException | None] = SimpleQueue()
         self.persistence.writer.write(persist, ended.put)  # in the journal's thread, which also trims
         error = ended.get()

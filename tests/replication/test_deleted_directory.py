@@ -9,6 +9,7 @@ import pytest
 
 from ironkv.cli.__main__ import main
 from ironkv.errors import FatalError
+from ironkv.storage.journal import DiskFull
 from ironkv.testing import Server, wait_for
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
@@ -29,6 +30,48 @@ def test_a_single_server_serves_reads_and_accepts_no_new_data(make_cluster: Make
     moved.rename(path)
     cluster.advance(1_500)
     assert client.ask("SET k new") == [b"OK"]
+
+
+def test_a_single_server_acknowledges_no_pop(make_cluster: Maker) -> None:
+    cluster = make_cluster(1).boot()
+    node = cluster.elect()
+    node.client().ask("RPUSH jobs a b")
+    path = cluster.path / "node1"
+    moved = path.rename(cluster.path / "moved")
+    cluster.advance(1_500)
+    worker = node.client().send("LPOP jobs")
+    cluster.advance(30_000)
+    assert worker.take() == []
+    refusal, length = node.client().ask("DEL jobs", "LLEN jobs")
+    assert REFUSAL in str(refusal)
+    assert length == 2
+    moved.rename(path)
+    cluster.advance(1_500)
+    assert worker.take() == [b"a"]
+
+
+def test_the_journal_stores_nothing_in_deleted_files(make_cluster: Maker) -> None:
+    cluster = make_cluster(1).boot()
+    node = cluster.elect()
+    shutil.rmtree(cluster.path / "node1")
+    cluster.advance(1_500)
+    node.client().send("FLUSHALL")
+    cluster.advance(100)
+    with pytest.raises(DiskFull, match="deleted or moved"):
+        node.journal.write(node.writing)
+
+
+def test_a_node_without_its_files_is_no_part_of_a_majority(cluster: Cluster, leader: VirtualNode) -> None:
+    """The files of both running nodes are gone, so the leader cannot hand over."""
+    leader.client().ask("RPUSH jobs a b")
+    down, follower = cluster.followers()
+    cluster.crash(down.id)
+    for node in (leader, follower):
+        shutil.rmtree(cluster.path / node.id / "journal")
+    cluster.advance(1_500)
+    worker = cluster.leader().client().send("LPOP jobs")
+    cluster.advance(3_000)
+    assert b"a" not in worker.take()
 
 
 def test_a_leader_exits_only_after_another_node_has_taken_over(cluster: Cluster, leader: VirtualNode) -> None:
@@ -59,6 +102,9 @@ def test_a_backup_saves_the_data_of_a_deleted_directory(tmp_path: Path) -> None:
         client.call("SET", "logged", "2")
         shutil.rmtree(server.data_dir.rename(tmp_path / "deleted"))  # the node would add files meanwhile
         wait_for(lambda: b"deleted or moved" in client.call("INFO", "persistence"), "the node notices it")
+        with server.connect() as worker:
+            worker.send(["DEL", "logged"])
+            wait_for(lambda: b"aof_last_write_status:err" in client.call("INFO", "all"), "the DEL waits")
         assert main(["backup", str(backup), server.address]) == 0
         server.stop()
         same = "--cluster", "ironkv-throwaway", "--same-name", "--into", f"node1={server.data_dir}"

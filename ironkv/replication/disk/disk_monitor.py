@@ -8,8 +8,8 @@ Before the leader rejects writes, it slows them down so that the snapshots can k
 *pacing*. The *allowance* is the number of bytes that may still be logged until a snapshot makes further
 progress.
 
-The monitor also rejects new data once somebody has deleted the node's files. Writes to the open files would
-still succeed, but no restart would find them.
+If somebody deletes the node's files, writes to the open files would still succeed, but no restart would find
+them. The monitor then makes the disk count as completely full, so that the node acknowledges no entry.
 """
 
 from __future__ import annotations
@@ -200,7 +200,8 @@ class DiskMonitor:
             growth_max = min(growth_max, self._paced_bytes * 4 // 5)
         self._policy.fit(growth_max=growth_max, tail_max=usage.journal_room // 4)
         lacking: str | None = FILES_GONE
-        if self._is_in_place():
+        self._journal.is_misplaced = not self._is_in_place()
+        if not self._journal.is_misplaced:
             lacking = self.space.shortage(usage, refusing=self.lacking is not None)
         if (lacking is None) != (self.lacking is None):
             if self.lacking is FILES_GONE:

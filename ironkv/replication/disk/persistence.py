@@ -240,8 +240,8 @@ class Persistence:
     def _exit_without_directory(self) -> None:
         """Raise FatalError if the data directory is gone, and this node follows a leader.
 
-        A follower would go on acknowledging entries that no restart finds. Any other node may hold the last
-        copy of the data in its memory. It keeps running, so that an operator can take a backup.
+        A follower that can store nothing is of no use. Any other node may hold the last copy of the data in
+        its memory. It keeps running, so that an operator can take a backup.
         """
         path = self.directory.path
         if self.lacking and self._env.leader() and not self._env.driver.leading and not path.exists():
