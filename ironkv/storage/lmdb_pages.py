@@ -1,4 +1,4 @@
-"""Pages of an LMDB file: reads the records of a damaged file without LMDB, for a salvage.
+"""Pages of an LMDB file: reads a damaged file without LMDB, for a salvage and for the daily check.
 
 A disk mostly loses whole blocks. LMDB cannot get past a lost page, and may crash the process there, although
 all other pages are intact. This reader walks the same B-trees with plain reads, and skips such a page.
@@ -20,6 +20,7 @@ from __future__ import annotations
 import errno
 import os
 import struct
+from bisect import bisect_right
 from collections.abc import Iterator
 from pathlib import Path
 from struct import Struct
@@ -32,6 +33,8 @@ from ironkv.errors import FatalError
 GAP: Final = (b"", b"")
 """Stand-in for an unknown number of lost records. No real key is empty."""
 PAGE_SIZES: Final = (4096, 8192, 16384, 32768, 65536)
+SLICE_BYTES: Final = 1 << 20
+"""Bytes after which `check_pages` yields."""
 
 _HEADER: Final = Struct("<Q2xHH2x")
 _META: Final = Struct("<16xI20xI44x48s8xQ")
@@ -76,6 +79,28 @@ def copy_readable(file: Path, tables: tuple[bytes, ...], into: Path) -> None:
                         txn.put(key, record)
 
 
+class LostPage(Exception):
+    """LMDB could crash the process if it read the whole file."""
+
+
+def check_pages(file: Path) -> Iterator[None]:
+    """Read all pages of a file's tables, as a generator. Raises LostPage and OSError.
+
+    The caller may write between two steps, but not during a step. Each step therefore begins at the root, and
+    continues after the last key that was read.
+    """
+    table = after = b""
+    with file.open("rb", buffering=0) as opened:
+        while True:
+            reader = _PageChecker(opened.fileno())
+            for table, after in reader.keys_after(table, after):  # noqa: B020, B007
+                if reader.read_bytes >= SLICE_BYTES:
+                    break
+            else:
+                return
+            yield
+
+
 class _TreeReader:
     """Reader of the newest transaction whose meta page is left."""
 
@@ -106,8 +131,8 @@ class _TreeReader:
         if missing > 0 and not has_gap:
             yield GAP  # a page has too few nodes, and it may be the last one
 
-    def _below(self, number: int) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the records of a page and of its children."""
+    def _below(self, number: int, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        """Yield the records of a page and of its children, or only those with keys above `after`."""
         page = self._read(number * self._page_size, self._page_size) or bytes(self._page_size)
         own_number, kind, end = _HEADER.unpack_from(page)
         is_valid = own_number == number and kind in (_BRANCH, _LEAF) and _HEADER.size < end <= len(page)
@@ -115,11 +140,15 @@ class _TreeReader:
             yield GAP
             return
         self._visited.add(number)
-        for at in struct.unpack_from(f"<{(end - _HEADER.size) // 2}H", page, _HEADER.size):
+        nodes = struct.unpack_from(f"<{(end - _HEADER.size) // 2}H", page, _HEADER.size)
+        if after:
+            keyless = int(kind == _BRANCH)  # the first node of a branch stands for all lower keys
+            nodes = nodes[bisect_right(nodes, after, keyless, key=lambda at: _key_at(page, at)) - keyless :]
+        for at in nodes:
             if not end <= at <= len(page) - _NODE.size:
                 yield GAP
             elif kind == _BRANCH:
-                yield from self._below(_NODE.unpack_from(page, at)[0])
+                yield from self._below(_NODE.unpack_from(page, at)[0], after)
             else:
                 yield self._record(page, at)
 
@@ -131,7 +160,10 @@ class _TreeReader:
         if not flags & _LARGE:
             return key, page[value_at : value_at + size]
         first_page = int.from_bytes(page[value_at : value_at + 8], "little")
-        return key, self._read(first_page * self._page_size + _HEADER.size, size)
+        return key, self._large_value(first_page * self._page_size + _HEADER.size, size)
+
+    def _large_value(self, at: int, size: int) -> bytes:
+        return self._read(at, size)
 
     def _read(self, at: int, size: int) -> bytes:
         """Return a range of the file, or nothing if it is beyond the end or the disk cannot read it."""
@@ -144,3 +176,40 @@ class _TreeReader:
                 raise
             return b""
         return data if len(data) == size else b""
+
+
+class _PageChecker(_TreeReader):
+    """Reader that keeps no value, and raises LostPage where a salvage would skip records."""
+
+    read_bytes = 0
+
+    def keys_after(self, table: bytes, after: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Yield each (table, key) that follows this one."""
+        if not self._file_size:
+            return
+        if not self.tables:
+            raise LostPage
+        for name, tree in self.records(self.tables):
+            if len(tree) != _TREE.size:
+                raise LostPage
+            root = _TREE.unpack(tree)[1]
+            if name >= table and root != _NO_PAGE:
+                for key, _ in self._below(root, after if name == table else b""):
+                    if not key:
+                        raise LostPage
+                    yield name, key
+
+    def _large_value(self, at: int, size: int) -> bytes:
+        for begin in range(0, size, SLICE_BYTES):
+            if not self._read(at + begin, min(SLICE_BYTES, size - begin)):
+                raise LostPage
+        return b""
+
+    def _read(self, at: int, size: int) -> bytes:
+        self.read_bytes += size
+        return super()._read(at, size)
+
+
+def _key_at(page: bytes, node_at: int) -> bytes:
+    key_at = node_at + _NODE.size
+    return page[key_at : key_at + int.from_bytes(page[key_at - 2 : key_at], "little")]

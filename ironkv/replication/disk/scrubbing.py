@@ -14,19 +14,26 @@ it, the repair depends on what is corrupt:
   takes a snapshot and trims the entry. If it is not in memory, the node exits. The node may have acknowledged
   the entry, and without it could vote for a leader that is missing a committed write.
 - The term, the vote or the journal's write-ahead log: the node writes them again from memory.
+
+LMDB crashes the process at a page that the disk has lost, which would destroy the copy in memory too. So a
+pass first reads each file without LMDB. If a page is lost, the pass only reports that, and leaves the file
+alone: a repair would have to go through LMDB.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from ironkv.errors import FatalError
 from ironkv.raft.log import Log
+from ironkv.storage.advice import GUIDE
 from ironkv.storage.journal import Journal
 from ironkv.storage.journal_writer import JournalWriter
+from ironkv.storage.lmdb_pages import LostPage, check_pages
 from ironkv.storage.page_cache import drop_cached_pages
 from ironkv.storage.snapshots.policy import SnapshotPolicy
 from ironkv.storage.snapshots.store import Damaged, SnapshotStore
@@ -70,6 +77,8 @@ class Scrubber:
         self._next_step_ms = 0.0
         self._is_reading = False
         self._was_damaged = False
+        self._with_lost_page: set[Path] = set()
+        """Files in which the last pass has found a lost page."""
 
     def _on_damage(self, what: str) -> None:
         """Log and count damage. The thread that has found it calls this."""
@@ -91,7 +100,7 @@ class Scrubber:
     @property
     def is_damaged(self) -> bool:
         """Whether the files have known damage that is not repaired yet."""
-        return self._snapshots.is_damaged or self._journal.is_damaged
+        return self._snapshots.is_damaged or self._journal.is_damaged or bool(self._with_lost_page)
 
     @property
     def needs_snapshot(self) -> bool:
@@ -168,8 +177,31 @@ class Scrubber:
     def _pass(self) -> Iterator[None]:
         """Read all that the next start, a follower or an archive would read. It runs in the disk thread."""
         drop_cached_pages(self._snapshots.path)
-        with suppress(Damaged):  # the store has noted it
-            yield from self._snapshots.check_newest()
+        file = self._snapshots.path / "data.mdb"
+        if (yield from self._has_all_pages(file, check_pages(file))):
+            with suppress(Damaged):  # the store has noted it
+                yield from self._snapshots.check_newest()
         drop_cached_pages(self._journal.path)
-        yield from self._writer.between_writes(self._journal.check_entries())
-        yield from self._writer.between_writes(self._journal.repair_from_memory())
+        file = self._journal.path / "data.mdb"
+        if (yield from self._has_all_pages(file, self._writer.between_writes(check_pages(file)))):
+            yield from self._writer.between_writes(self._journal.check_entries())
+            yield from self._writer.between_writes(self._journal.repair_from_memory())
+
+    def _has_all_pages(self, file: Path, steps: Iterator[None]) -> Generator[None, None, bool]:
+        """Run the `steps` that read the pages of a file, and return whether LMDB may read the file."""
+        try:
+            yield from steps
+        except LostPage:
+            if file not in self._with_lost_page:
+                self._with_lost_page.add(file)
+                self.damage_count += 1
+            self._damage_ms = self._env.monotonic_ms()
+            log.error(
+                "%s has lost a page. The node cannot repair this, and may crash at its next snapshot or "
+                "backup. The data in memory is intact. See %s",
+                file,
+                GUIDE,
+            )
+            return False
+        self._with_lost_page.discard(file)
+        return True
