@@ -9,8 +9,15 @@ PLANTS = (
     Plant(
         "lost files: new data is written to deleted files",
         "replication/disk/disk_monitor.py",
-        "if self._is_in_place():",
+        "if not self._journal.is_misplaced:",
         "if True:",
+        DELETED,
+    ),
+    Plant(
+        "lost files: the journal stores a pop in deleted files",
+        "storage/journal.py",
+        "if self.is_misplaced:",
+        "if False:",
         DELETED,
     ),
     Plant(
@@ -25,6 +32,13 @@ PLANTS = (
         "raft/leader.py",
         "is_rolled_back = is_old",
         "is_rolled_back = False",
+        ROLLBACKS,
+    ),
+    Plant(
+        "lost files: an empty entry is all that two logs compare",
+        "raft/leader.py",
+        "if entry.kind is BATCH:",
+        "if True:",
         ROLLBACKS,
     ),
 )

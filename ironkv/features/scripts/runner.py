@@ -8,7 +8,7 @@ reply once that entry is committed.
 A call starts on the event loop, and most calls finish there within microseconds. A long call would delay the
 heartbeats and cost the node its leadership. So after at most 100 ms (`server.budget`), the runner discards
 the call's work, and starts the call again in a thread. That is safe, because the first run has changed
-nothing but the draft.
+nothing but the draft and the variables of function libraries, which are reset (`LuaState`).
 
 While the thread runs, the node still takes part in Raft, but it applies no commands, and its clients wait
 (see `busy`). All calls share one Lua interpreter, so only one call runs at a time.
@@ -279,6 +279,7 @@ class Runner:
             # An abort may have been asked for after the last poll: by SCRIPT KILL while large effects were
             # encoded, or by a snapshot that has replaced the state amid the last reads.
             if busy.end is not None:
+                self.lua.is_kept = False
                 result = ScriptResult(self, call, busy.end.reply.as_reply(), context, None, result.ns)
             self.running = None
             busy.context = None  # it refers back to `busy`
@@ -411,6 +412,7 @@ class Runner:
                 return ScriptResult(self, call, aborted(space_error.as_reply()), context, None)
         value: Reply
         self.context = context
+        self.lua.begin_call(self._group.driver.core.term)
         encoding_limits.active = db.keyspace.tables.encoding_limits
         try:
             if isinstance(original, Transaction):
@@ -422,6 +424,7 @@ class Runner:
             for surcharge in self._admission.surcharges:
                 context.add_surcharge(surcharge.on_draft(db.keyspace, context.effects))
             encoded = context.take_effects()
+            self.lua.is_kept = True
         except Abandoned as end:
             value = end.reply.as_reply()
         except Refused as end:
@@ -446,6 +449,7 @@ class Runner:
             and context.meter.has_script
             and not call.client.no_evict
         ):
+            self.lua.is_kept = False
             return ScriptResult(self, call, _refusal(call, CommandError(_LONG_REPLY)), context, None, ns)
         return result
 

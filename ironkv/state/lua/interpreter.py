@@ -204,6 +204,14 @@ class Interpreter:
         self._tidy()
         return found
 
+    def unload(self, sha: bytes) -> None:
+        """Make the next call of a library load it again, which resets its local variables."""
+        self._libraries.pop(sha, None)
+
+    def unload_all(self) -> None:
+        """Unload every library."""
+        self._libraries.clear()
+
     # -- in and out of Lua
 
     def _script(self, sha: bytes, source: bytes) -> Any:

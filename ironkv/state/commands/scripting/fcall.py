@@ -45,6 +45,7 @@ def _call(context: Context, db: Database, args: Args, now_ms: int, read_only: bo
     commands = commands_for(context, db, function.flags, keys, now_ms, read_only)
     code = code_of(library.text)
     argv = args[3 + count :]
+    context.lua.used_libraries.add(code.sha)
     lua = context.lua.interpreter
     return enter_lua(db, lua.call, function.name, code.sha, code.source, keys, argv, commands)
 
