@@ -48,7 +48,7 @@ def test_slow_writes_count_against_the_disk_unless_the_wait_for_a_core_explains_
     assert problems(cluster, node) == expected
 
 
-def test_the_disk_is_not_blamed_after_the_other_programs_have_ended(make_cluster, monkeypatch):
+def test_the_disk_is_not_blamed_after_the_other_programs_have_ended(make_cluster, monkeypatch, caplog):
     cluster = make_cluster(1)
     cluster.clock.thread_shares = (0.1, 0.8)
     node = cluster.boot().elect()
@@ -59,6 +59,8 @@ def test_the_disk_is_not_blamed_after_the_other_programs_have_ended(make_cluster
     cluster.clock.thread_shares = None
     cluster.advance(8_000)
     assert problems(cluster, node) == {"cpu wait": Level.WARNING}
+    assert "is slow" not in caplog.text
+    assert "short of CPU" in caplog.text
 
 
 @pytest.mark.parametrize("fact", [{"host_cpu_wait_percent": "50"}, {"recent_cpu_short_seconds": "10"}])

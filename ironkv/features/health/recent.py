@@ -79,8 +79,6 @@ class RecentPast(Feature):
         self._journal_us = self._cpu_wait.filter(self.group.persistence.writer.took)
         self._commit_us = self._cpu_wait.filter(self.group.stats.commits, overlap=True)
         self._loop_late_us = self._cpu_wait.filter(self.group.stats.loop_lag)
-        self._explained_write_ms = 0
-        """Duration of the latest slow disk write, if waiting for a core explains it."""
         self._samples = deque([self._sample()], maxlen=RECENT_S // SAMPLE_EVERY_S)
         self._last_indexes: deque[tuple[float, int]] = deque(maxlen=RECENT_S)
         """(Monotonic time in ms, last index of the log), for each second in which the log has grown."""
@@ -142,9 +140,9 @@ class RecentPast(Feature):
 
     def _sample_cpu_wait(self) -> None:
         self._cpu_wait.sample()
-        write_ms = self.group.slow_disk.write_ms
-        if write_ms and self._cpu_wait.explains(write_ms / 1000):
-            self._explained_write_ms = write_ms  # on an idle node, this stays the latest write
+        slow_disk = self.group.slow_disk
+        is_explained = slow_disk.write_ms > 0 and self._cpu_wait.explains(slow_disk.write_ms / 1000)
+        slow_disk.check(self.group.cron.now_s, is_short_of_cpu=is_explained)
 
     def _sample(self) -> _CounterSample:
         statistics = self.server.statistics
@@ -224,8 +222,8 @@ class RecentPast(Feature):
         yield "host_journal_writes", journal_us.count
         yield "host_journal_p50_usec", journal_us.percentile(50)
         yield "host_journal_p99_usec", journal_us.percentile(99)
-        write_ms = self.group.slow_disk.write_ms
-        yield "host_journal_slow_write_ms", 0 if write_ms == self._explained_write_ms else write_ms
+        slow_disk = self.group.slow_disk
+        yield "host_journal_slow_write_ms", slow_disk.write_ms if slow_disk.is_disk_slow else 0
         late_us = self._loop_late_us.kept.since(before.loop_late_us)
         yield "host_loop_samples", late_us.count
         yield "host_loop_late_p99_usec", late_us.percentile(99)

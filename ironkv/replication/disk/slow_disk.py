@@ -16,28 +16,51 @@ LOG_EVERY_S: Final = 60.0
 
 
 class SlowDiskWarning:
-    """Warning that is logged once a minute while the disk is slow. The node calls `check` once a second."""
+    """Warning that is logged once a minute while writes are slow.
+
+    Once a second, the Raft group calls `measure`. Then the health feature, which knows how long the node has
+    waited for a CPU core, calls `check`.
+    """
 
     def __init__(self, data_dir: str) -> None:
         self._data_dir = data_dir
         self._logged_s = -inf
         self.write_ms = 0
         """Duration of a write at the last check; 0 if the disk was fast."""
+        self._explained_ms = 0
+        """Duration of the latest slow write that waiting for a core explains."""
+
+    @property
+    def is_disk_slow(self) -> bool:
+        """Whether the write was slow, and waiting for a CPU core does not explain that."""
+        return self.write_ms not in (0, self._explained_ms)
 
     @property
     def reason(self) -> str:
-        """Description of the slow disk; empty if the disk is fast."""
+        """Description of the slow write and its cause; empty if the write was fast."""
         if not self.write_ms:
             return ""
-        return f"the disk of {self._data_dir} is slow: a write takes {self.write_ms / 1000:.1f} s or more"
+        duration = f"{self.write_ms / 1000:.1f} s or more"
+        if self.is_disk_slow:
+            return f"the disk of {self._data_dir} is slow: a write takes {duration}"
+        return f"this node is short of CPU: waiting for a core has made a write to disk take {duration}"
 
-    def check(self, write_ms: float, now_s: float) -> None:
-        """Warn if it is time to. `write_ms` is `RaftCore.write_ms`."""
+    def measure(self, write_ms: float) -> None:
+        """Record `RaftCore.write_ms`."""
         self.write_ms = int(write_ms) if write_ms >= SLOW_WRITE_MS else 0
-        if self.write_ms and now_s - self._logged_s >= LOG_EVERY_S:
-            self._logged_s = now_s
+
+    def check(self, now_s: float, *, is_short_of_cpu: bool) -> None:
+        """Warn if it is time to. `is_short_of_cpu` says whether waiting for a core explains `write_ms`."""
+        if is_short_of_cpu:
+            self._explained_ms = self.write_ms  # on an idle node, this stays the latest write
+        if not self.write_ms or now_s - self._logged_s < LOG_EVERY_S:
+            return
+        self._logged_s = now_s
+        if self.is_disk_slow:
             log.warning(
                 "%s. Writes and elections wait if most nodes have such a disk. Check what else uses the "
                 "disk, and whether it is throttled",
                 self.reason,
             )
+        else:
+            log.warning("%s. Check what else uses the CPU, and whether the node has a CPU limit", self.reason)
