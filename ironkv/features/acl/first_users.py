@@ -76,6 +76,7 @@ class FirstUsers(Feature, Observer):
         self._entry = ReplyReceiver()
         self._differing: list[str] = []
         """Names of the users in which the file and the cluster differ."""
+        self._is_comparison_due = False
         self.keyspace.observers.add(self, tables=[Tables.users])
         self.group.events.serving_changed.subscribe(self._compare)
         if self._of_file:
@@ -101,6 +102,8 @@ class FirstUsers(Feature, Observer):
 
     def _poll(self) -> None:
         self._follow()
+        if self._is_comparison_due:
+            self._compare()
         if self._is_due() and not self._entry.pending:
             users = [user.plain() for user in self._accounts.of_file.values()]
             self.server.admission.submit(self._entry, Effects([[FIRST_USERS, users]]), need=Need.NOTHING)
@@ -109,11 +112,15 @@ class FirstUsers(Feature, Observer):
 
     def table_changed(self, table: Table[Any]) -> None:
         self._follow()
-        self._compare()
+        if self._accounts.of_file:  # the comparison reads all users, and one entry may change thousands
+            self._is_comparison_due = True
+        else:
+            self._compare()
 
     def _compare(self) -> None:
         if self.group.loading:
             return
+        self._is_comparison_due = False
         differing = sorted(map(decode_text, self._outdated_users()))
         if differing and not self._differing:
             log.info(
@@ -137,6 +144,8 @@ class FirstUsers(Feature, Observer):
 
     @reports("health")
     def _health(self) -> Fields:
+        if self._is_comparison_due:
+            self._compare()
         if self._differing:
             yield "users_differing_from_file", " ".join(self._differing[:NAMES_SHOWN])
         if self._accounts.of_file and not self.keyspace.tables.users:

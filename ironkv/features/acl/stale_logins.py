@@ -21,7 +21,7 @@ connection would keep its rights forever. Four rules prevent this:
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from ironkv.features.monitor import Monitoring
@@ -37,7 +37,7 @@ from ironkv.state.commands.acl.rules import hashed
 from ironkv.state.commands.acl.users import Accounts
 from ironkv.state.commands.table import Args, find
 from ironkv.state.keyspace.observers import Cause, Observer, Replacement
-from ironkv.state.tables.users import DEFAULT_NAME, User
+from ironkv.state.tables.users import DEFAULT_NAME, User, Users
 
 log = logging.getLogger(__name__)
 
@@ -79,7 +79,10 @@ class StaleLogins(Observer):
         self._barriers = server.barriers
         self._accounts = accounts
         self._doubts: list[Callable[[], bool]] = []
-        self._before: dict[bytes, User] = {}
+        self._defined: Mapping[bytes, User] = {}
+        """Object that held the users at the latest change."""
+        self._before: dict[bytes, User | None] = {}
+        """Former definitions of the users that the latest change has affected; None for a new user."""
         self._after: dict[bytes, User] = {}
         self._valid_from: dict[bytes, int] = {}
         """For each user, the log index of its creation or last revocation, such as the removal of a password.
@@ -117,20 +120,27 @@ class StaleLogins(Observer):
 
     def on_change(self) -> set[bytes]:
         """Record a change of the users. Return the names of those that are new, different or deleted."""
-        before = self._before = self._after
-        after = self._after = dict(self._accounts.defined)
-        if (default := self._accounts.user(DEFAULT_NAME)) is not None:
-            after[DEFAULT_NAME] = default  # with the passwords of the settings
-        changed = {
-            name for name, user in after.items() if (old := before.get(name)) is not user and old != user
-        }
-        for name in changed:
-            if name not in before or _accepts_less(before[name], after[name]):
+        defined = self._accounts.defined
+        if defined is self._defined and isinstance(defined, Users):
+            names = defined.take_changed()
+        else:
+            names = {*self._after, *defined}
+        self._defined = defined
+        self._before = {}
+        for name in {*names, DEFAULT_NAME}:  # the default user also has the passwords of the settings
+            before = self._after.get(name)
+            after = self._accounts.user(name)
+            if before is after or before == after:
+                continue
+            self._before[name] = before
+            if after is None:
+                del self._after[name]
+                del self._valid_from[name]
+                continue
+            self._after[name] = after
+            if before is None or _accepts_less(before, after):
                 self._valid_from[name] = self._group.keyspace.applied_index
-        deleted = before.keys() - after.keys()
-        for name in deleted:
-            del self._valid_from[name]
-        return changed | deleted
+        return set(self._before)
 
     def close_stale(self, clients: Iterable[Client]) -> None:
         """Close those of `clients` whose login or MONITOR may have been allowed only by outdated users."""
@@ -155,8 +165,8 @@ class StaleLogins(Observer):
         for client in clients:
             if not client.authenticated or isinstance(client, ConsoleClient):
                 continue
-            before = self._before.get(client.user)
             after = self._after.get(client.user)
+            before = self._before.get(client.user, after)
             if before is None or after is None:
                 continue
             # At an empty node, anybody may do everything, and may have begun something that lasts.

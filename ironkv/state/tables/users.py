@@ -156,22 +156,50 @@ DEFAULT_USER: Final = User(DEFAULT_NAME, enabled=True, nopass=True, root=EVERYTH
 """The user of a new connection until the default user is changed."""
 
 
-class UsersTable(Table[dict[bytes, User]]):
+class Users(dict[bytes, User]):
+    """Users by name. Change them only with `users[name] = user` and `del users[name]`.
+
+    These two keep the total size and the changed names. Looking at all users after each ACL SETUSER would
+    make a transaction of thousands of them quadratic.
+    """
+
+    def __init__(self, users: Iterable[User] = ()) -> None:
+        super().__init__((user.name, user) for user in users)
+        self.size = sum(user.size for user in self.values())
+        """Bytes that count against `size_limits.USERS_BYTES`."""
+        self._changed: set[bytes] = set()
+
+    def __setitem__(self, name: bytes, user: User) -> None:
+        self.size += user.size - (self[name].size if name in self else 0)
+        self._changed.add(name)
+        super().__setitem__(name, user)
+
+    def __delitem__(self, name: bytes) -> None:
+        self.size -= self.pop(name).size
+        self._changed.add(name)
+
+    def take_changed(self) -> set[bytes]:
+        """Return the names that were set or deleted since the last call. Only `StaleLogins` may call this."""
+        changed = self._changed
+        self._changed = set()
+        return changed
+
+
+class UsersTable(Table[Users]):
     """The users by name. The default user has an entry only once it differs from `DEFAULT_USER`."""
 
     for_all_shards = True
 
-    def empty(self) -> dict[bytes, User]:
-        return {}
+    def empty(self) -> Users:
+        return Users()
 
-    def to_fields(self, contents: dict[bytes, User]) -> TableFields:
+    def to_fields(self, contents: Users) -> TableFields:
         if not contents:
             return {}
         return {b"users": [contents[name].plain() for name in sorted(contents)]}
 
-    def from_fields(self, fields: TableFields) -> dict[bytes, User]:
-        users = map(User.from_plain, fields.pop(b"users", []))
-        return {user.name: user for user in users}
+    def from_fields(self, fields: TableFields) -> Users:
+        return Users(map(User.from_plain, fields.pop(b"users", [])))
 
-    def copy(self, contents: dict[bytes, User]) -> dict[bytes, User]:
-        return contents.copy()
+    def copy(self, contents: Users) -> Users:
+        return Users(contents.values())

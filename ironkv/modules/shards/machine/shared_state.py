@@ -28,7 +28,7 @@ from ironkv.state.tables.encoding_limits import EncodingLimits
 from ironkv.state.tables.libraries import Libraries, Library
 from ironkv.state.tables.registry import TABLES, Tables
 from ironkv.state.tables.table import Table, TableFields
-from ironkv.state.tables.users import User
+from ironkv.state.tables.users import User, Users
 
 
 @dataclass(frozen=True)
@@ -60,7 +60,7 @@ class SharedState:
 
     def install(self, keyspace: Keyspace) -> None:
         """Replace the shared state of a keyspace."""
-        keyspace.tables.users = {user.name: user for user in self.users}
+        keyspace.tables.users = Users(self.users)
         keyspace.tables.libraries = Libraries(self.libraries)
         keyspace.tables.encoding_limits = self.limits
         for table, contents in _decode_further(unpack(self.further) if self.further else {}).items():

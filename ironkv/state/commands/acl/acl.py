@@ -19,7 +19,7 @@ from ironkv.state.commands.table import CATEGORIES, Args, Route, command, every
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.size_limits import USERS_BYTES, check_total
-from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
+from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User, Users
 
 GENPASS_MAX: Final = 4096
 
@@ -112,7 +112,7 @@ def _changed_user(keyspace: Keyspace, args: Args) -> User:
     return changed(known, args[3:], keyspace.feature_level)
 
 
-def _check_size(users: dict[bytes, User], user: User) -> None:
+def _check_size(users: Users, user: User) -> None:
     """Raise CommandError if adding or changing `user` would make all users together exceed `USERS_BYTES`.
 
     This is checked when the command is applied, and not before it is logged, because the total is not known
@@ -121,9 +121,8 @@ def _check_size(users: dict[bytes, User], user: User) -> None:
     known = users.get(user.name)
     if known is not None and user.size <= known.size:
         return
-    before = sum(each.size for each in users.values())
-    after = before + user.size - (0 if known is None else known.size)
-    check_total("the users", before, after, USERS_BYTES, "delete users, or shorten their rules")
+    after = users.size + user.size - (0 if known is None else known.size)
+    check_total("the users", users.size, after, USERS_BYTES, "delete users, or shorten their rules")
 
 
 def check_deluser(args: Args) -> None:

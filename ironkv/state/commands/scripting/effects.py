@@ -26,7 +26,7 @@ from ironkv.state.slots import slot_of
 from ironkv.state.tables.feature_level import check_replayed
 from ironkv.state.tables.libraries import Library
 from ironkv.state.tables.registry import Tables
-from ironkv.state.tables.users import User
+from ironkv.state.tables.users import User, Users
 
 log = logging.getLogger(__name__)
 
@@ -162,7 +162,7 @@ def _create_first_users(db: Database, item: list[Any], now_ms: int) -> Reply:
     """Apply [FIRST-USERS, [user, …]]. It has no effect once there are users (`features.acl.first_users`)."""
     tables = db.keyspace.tables
     if not tables.users:
-        tables.users = {user.name: user for user in map(User.from_plain, item[1])}
+        tables.users = Users(map(User.from_plain, item[1]))
     return OK
 
 
