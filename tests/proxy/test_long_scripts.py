@@ -14,6 +14,8 @@ from tests.proxy.virtual import FAIL_FAST_PORT
 
 # ruff: noqa: F811
 
+pytestmark = pytest.mark.extended
+
 OUTAGE_MS = 1000 * FAILOVER_S + 500
 LONG = b"for i = 1, 3000000 do end return redis.call('INCR', 'runs')"
 HANDSHAKE = (
