@@ -103,6 +103,10 @@ class PeerEvents(LinkEvents):
         if not self._group.loading:
             self._group.driver.on_busy_heartbeat(peer, term)
 
+    def on_blocked(self, peer: str, term: int) -> None:
+        if not self._group.loading:
+            self._group.driver.on_blocked(peer, term)
+
     def on_dead_link(self, peer: str) -> None:
         if not self._group.loading:
             self._group.driver.core.on_dead_link(peer, clock.boot_ms())

@@ -171,8 +171,8 @@ def processor_times_s(cluster: Cluster) -> list[float]:
     return times_s
 
 
-def check_clearing(cluster: Cluster, backlog: Backlog, limit_s: float, *proxy_options: str) -> None:
-    with running_proxy(cluster.addresses, cluster.directory / "proxy.log", *proxy_options) as port:
+def check_clearing(cluster: Cluster, backlog: Backlog, limit_s: float) -> None:
+    with running_proxy(cluster.addresses, cluster.directory / "proxy.log") as port:
         clear = backlog(port)
         terms = terms_when_level(cluster)
         with other_client(port) as codes:
@@ -194,7 +194,7 @@ def test_backlog_is_cleared_within_a_minute(cluster: Cluster, backlog: Backlog) 
 
 
 def test_a_million_jobs_are_trimmed_within_five_minutes(cluster: Cluster) -> None:
-    check_clearing(cluster, partial(finished_jobs, count=1_000_000), 300, "--failover-timeout", "60")
+    check_clearing(cluster, partial(finished_jobs, count=1_000_000), 300)
 
 
 @pytest.mark.parametrize("backlog", BACKLOGS)

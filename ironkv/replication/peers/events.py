@@ -33,6 +33,9 @@ class LinkEvents:
     def on_busy_heartbeat(self, peer: str, term: int) -> None:
         """Handle a probe or its answer, which reports the term that the peer leads; 0 for none."""
 
+    def on_blocked(self, peer: str, term: int) -> None:
+        """Handle a busy heartbeat from a peer whose event loop is blocked, after `on_busy_heartbeat`."""
+
     def on_snapshot_part(self, peer: str, content: list[Any]) -> None:
         """Handle a message of a snapshot transfer, which is not checked yet."""
 

@@ -190,6 +190,8 @@ class PeerLink(asyncio.Protocol):
                     raise wire.WireError("it sent a message before the handshake")
                 elif isinstance(frame, wire.BusyHeartbeat):
                     self._on_busy_heartbeat(frame.term)
+                    if frame.is_blocked:
+                        self.links.events.on_blocked(self.peer, frame.term)
                 elif isinstance(frame, wire.SnapshotPart):
                     self.links.events.on_snapshot_part(self.peer, frame.content)
                 elif isinstance(frame, wire.Published):
