@@ -9,6 +9,7 @@ PUBLISH also counts the subscribers of all nodes in its reply. Read the files in
     throttle            slows publishers down when another node does not keep up
     subscriber_counts   tells every node about the subscriptions of the others
     recent_messages     keeps the last messages, so that a proxy can resume a subscriber
+    channel_grants      keeps a user from the messages from before it could subscribe
     subscription_links  serves the connections on which `ironkv proxy` receives messages for its clients
 
 docs/decisions/0029-caches-and-subscribers.md gives the reasons for this design.
