@@ -158,10 +158,12 @@ class Features:
         self.pause = Pause(server, self.feature_level)
         self.pubsub = pubsub = PubSub(server)
         self.notifications = Notifications(server, pubsub)
-        self.subscription_links = SubscriptionLinkCommands(server, pubsub, self.notifications, self.lineage)
         self.announcements = Announcements(server, pubsub)
         self.tracking = Tracking(server)
         self.authorizer = authorizer = Authorizer(server)
+        self.subscription_links = SubscriptionLinkCommands(
+            server, pubsub, self.notifications, self.lineage, authorizer
+        )
         self.acl = AclCommands(server, authorizer.accounts)
         self.first_users = FirstUsers(server, authorizer.accounts)
         self.protected_mode = ProtectedMode(server, authorizer)

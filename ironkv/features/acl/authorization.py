@@ -137,6 +137,8 @@ class Authorizer(Feature, Observer):
         self.keyspace.observers.add(self, tables=[Tables.users])
         self._is_loading = self.group.loading
         self.stale_denials = StaleDenials(server)
+        self.users_changed: Event[[set[bytes]]] = Event()
+        """The users of these names are new, different or deleted."""
         self.login_changed: Event[[Client]] = Event()
         """A client has got its first user or another one, or is no longer logged in."""
         self.login_failed: Event[[Client, bytes]] = Event()
@@ -256,6 +258,7 @@ class Authorizer(Feature, Observer):
         as subscribers. They may have subscribed while they were logged in as another user.
         """
         changed = self.stale_logins.on_change()
+        self.users_changed(changed)
         self._check_clients(
             [
                 client
@@ -265,7 +268,7 @@ class Authorizer(Feature, Observer):
         )
 
     def _check_all_clients(self) -> None:
-        self.stale_logins.on_change()
+        self.users_changed(self.stale_logins.on_change())
         self._check_clients([*self.server.clients.all])
 
     def _check_clients(self, clients: list[Client]) -> None:

@@ -11,33 +11,31 @@ because a change of users may well be the first entry of a new leader, to which 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any
 
+from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.pubsub.recent_messages import RecentMessages
 from ironkv.features.pubsub.subscriptions import SubscriptionKind, Subscriptions
 from ironkv.state.commands.acl.permissions import Rules, permissions_of
 from ironkv.state.commands.table import find
-from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.observers import Cause, Observer, Replacement
-from ironkv.state.tables.registry import Tables
-from ironkv.state.tables.table import Table
-from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
+from ironkv.state.tables.users import User
 
 
 class ChannelGrants(Observer):
     """The last grant of each user, as a serial number of `RecentMessages`."""
 
     def __init__(
-        self, keyspace: Keyspace, recent: RecentMessages, on_grant: Callable[[set[bytes]], object]
+        self, authorizer: Authorizer, recent: RecentMessages, on_grant: Callable[[set[bytes]], object]
     ) -> None:
         """Call `on_grant` with the names of the users to which a change has granted something."""
-        self._keyspace = keyspace
+        self._accounts = authorizer.accounts
         self._recent = recent
         self._on_grant = on_grant
-        self._users = {DEFAULT_NAME: DEFAULT_USER}
-        self._granted_at = {DEFAULT_NAME: 0}
+        self._users = {user.name: user for user in self._accounts.everyone()}
+        self._granted_at = dict.fromkeys(self._users, 0)
         self._last_grant = 0
-        keyspace.observers.add(self, tables=[Tables.users])
+        authorizer.users_changed.subscribe(self._on_change)
+        authorizer.keyspace.observers.add(self)
 
     def last_forbidden(self, name: bytes, subscriptions: Subscriptions) -> int:
         """Return the serial number of the newest message that this subscriber must not be sent again."""
@@ -51,12 +49,17 @@ class ChannelGrants(Observer):
                 return self._last_grant  # the client has subscribed as another user, which may be any
         return self._granted_at[name]
 
-    def table_changed(self, table: Table[Any]) -> None:
-        before = self._users
-        after = self._users = {DEFAULT_NAME: DEFAULT_USER, **self._keyspace.tables.users}
-        for name in before.keys() - after.keys():
-            del self._granted_at[name]
-        self._note_grants({name for name, user in after.items() if _is_grant(before.get(name), user)})
+    def _on_change(self, names: set[bytes]) -> None:
+        granted = set()
+        for name in names:
+            before = self._users.pop(name, None)
+            if (after := self._accounts.user(name)) is None:
+                self._granted_at.pop(name, None)
+                continue
+            self._users[name] = after
+            if before is None or _is_grant(before, after):
+                granted.add(name)
+        self._note_grants(granted)
 
     def keys_replaced(self, replacement: Replacement) -> None:
         if replacement.cause in (Cause.SNAPSHOT, Cause.REFETCH):  # a user may have been created anew
@@ -69,11 +72,7 @@ class ChannelGrants(Observer):
             self._on_grant(names)
 
 
-def _is_grant(before: User | None, after: User) -> bool:
-    if before is None:
-        return True
-    if before is after:
-        return False
+def _is_grant(before: User, after: User) -> bool:
     had = {*_channel_rights(before)}
     return any(right not in had and (right[0], None) not in had for right in _channel_rights(after))
 
