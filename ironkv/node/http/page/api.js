@@ -1,4 +1,4 @@
-// Requests to this node. The token is kept for this browser tab only.
+// Requests to this node. The token is kept only while this browser tab stays on this node's console.
 
 import { encode } from "/console/bytes.js";
 
@@ -11,6 +11,21 @@ export class Refused extends Error {
     super(text.trim() || `the node returned status ${status}`);
     this.status = status;
   }
+}
+
+// Each node's console has a storage of its own, which a logout at another node cannot reach. So a tab has at
+// most one login: it survives a reload, and ends when the tab goes anywhere else.
+addEventListener("pageswap", (event) => {
+  if (event.activation?.navigationType !== "reload") sessionStorage.clear();
+});
+// Without that event, in an older browser or after a crash, the login ends when the tab comes back.
+if (performance.getEntriesByType("navigation")[0]?.type !== "reload") sessionStorage.clear();
+// Back may revive the page from the browser's cache, with all the data that it has shown.
+addEventListener("pageshow", (event) => event.persisted && logOut());
+
+export function logOut() {
+  sessionStorage.clear();
+  location.reload();
 }
 
 export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;

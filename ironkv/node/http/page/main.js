@@ -1,7 +1,7 @@
 // Main loop of the console: fetches the cluster's data once a second, and draws the tab that is open.
 
 import { consoleOf, go, TABS } from "/console/address.js";
-import { ask, hasToken, Refused, setToken } from "/console/api.js";
+import { ask, hasToken, logOut, Refused, setToken } from "/console/api.js";
 import { record, watchHistory } from "/console/charts.js";
 import * as cluster from "/console/cluster.js";
 import * as commands from "/console/commands.js";
@@ -142,10 +142,7 @@ byId("login").addEventListener("submit", (event) => {
   byId("token").value = "";
   turn();
 });
-byId("logout").addEventListener("click", () => {
-  sessionStorage.clear();
-  location.reload();
-});
+byId("logout").addEventListener("click", logOut);
 document.addEventListener("click", (event) => {
   const link = event.target.closest?.("a[href]");
   if (link?.origin !== location.origin || !TABS[link.pathname] || event.ctrlKey || event.metaKey || event.shiftKey) return;
