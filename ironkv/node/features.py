@@ -173,7 +173,7 @@ class Features:
         # an error.
         self.sessions = SessionManager(server)
         self.proxies = ProxyReports(server)
-        self.session_commands = SessionCommands(server, self.sessions, self.proxies)
+        self.session_commands = SessionCommands(server, self.sessions, self.proxies, self.lineage)
         self.blocking = Blocking(server, authorizer, self.client_memory)
         self.waits = Waits(server)
         self.connection = ConnectionCommands(server, authorizer)

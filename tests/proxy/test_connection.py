@@ -8,6 +8,7 @@ import pytest
 
 from ironkv.errors import OutOfSpace
 from ironkv.proxy.client.client_socket import ClientSocket
+from ironkv.storage.origins import Origin
 from tests.node.exceptions import Planted
 from tests.node.virtual import Cluster, Maker
 from tests.proxy.virtual import FIRST_PORT, Application, VirtualProxy
@@ -96,7 +97,7 @@ def test_a_watch_fails_in_doubt(proxy: VirtualProxy, app: Application, before: l
 def test_a_watch_continues_only_in_its_own_log(make_cluster: Maker, is_replaced: bool) -> None:
     """A cluster that is restored at the same address has other entries with the same terms and indexes."""
     cluster = make_cluster(1).boot()
-    cluster.elect()
+    origin = Origin(cluster.elect().features.lineage.cluster_id, 1, 1)
     proxy = VirtualProxy(cluster)
     app = proxy.client()
     app.ask("SET k 1", "WATCH k")
@@ -105,6 +106,7 @@ def test_a_watch_continues_only_in_its_own_log(make_cluster: Maker, is_replaced:
         cluster.path /= "other"
     proxy.routes[FIRST_PORT] = lambda: None  # type: ignore[assignment, return-value]
     writer = cluster.boot().elect().client()
+    writer.node.features.lineage.origins = (origin,) if is_replaced else ()
     for _ in range(5):
         writer.ask("INCR other")
     proxy.routes.clear()

@@ -13,6 +13,7 @@ from ironkv.proxy.cluster.known_shards import KnownShards
 from ironkv.proxy.cluster.link import NodeAddress
 from ironkv.state.machine.state_machine import StateMachine
 from tests.node.virtual import Cluster
+from tests.proxy.test_own_cluster import id_of, replace_cluster
 from tests.proxy.virtual import VirtualProxy
 
 pytestmark = pytest.mark.extended
@@ -50,12 +51,16 @@ def test_a_stranger_at_the_address_of_a_member_is_ignored(cluster: Cluster, fiel
 
 
 def answer_as_stranger(cluster: Cluster, name: str, cluster_id: bytes = b"1") -> None:
-    """Let a node answer as the leader of another cluster in a later term. With the id 0 it is standalone."""
+    """Let a node answer as the leader of another cluster in a later term. With the id 0 it is standalone.
+
+    That cluster is a test restore of the known one, so that its origin does not keep the proxy from it.
+    """
     handlers = cluster.nodes[name].server.loop.handlers
     answer = handlers["IRONKV|LEADER"]
 
     def as_a_stranger(*args: Any) -> list[object]:
-        _, _, node, address, members, _, *rest = answer(*args)
+        _, _, node, address, members, known, *rest, _ = answer(*args)
+        rest.append([cluster_id, known])
         return [99, node, node, address, [] if cluster_id == b"0" else members, cluster_id, *rest]
 
     handlers["IRONKV|LEADER"] = as_a_stranger
@@ -133,15 +138,10 @@ def test_a_cluster_that_is_restored_in_place_is_followed(
 ) -> None:
     proxy = VirtualProxy(cluster, nodes=seeds)
     cluster.advance(200)
-    before = cluster.leader().links.cluster_id
+    before = id_of(cluster)
     assert proxy.client().ask("INCR n") == [1]
-    for name in cluster.names:
-        proxy.kill(name)
-    cluster.wires.clear()
-    cluster.path /= "restored"
-    cluster.name = "restored"
-    cluster.advance(1_000).boot().elect()
-    assert cluster.leader().links.cluster_id != before
+    replace_cluster(proxy, "restored", before)
+    assert id_of(cluster) != before
     app = proxy.client().send("INCR n")
     cluster.advance(1_000)
     assert app.take() == [1]
@@ -153,13 +153,7 @@ def test_strangers_at_stale_addresses_do_not_replace_the_cluster(
     tracker = proxy.proxy.shards.first.tracker
     known = tracker.cluster
     proxy.has_stale_addresses = True
-    for name in cluster.names:
-        proxy.kill(name)
-    cluster.wires.clear()
-    cluster.path /= "staging"
-    cluster.name = "staging"
-    cluster.advance(1_000).boot().elect()
-    cluster.advance(1_500)
+    replace_cluster(proxy, "staging", id_of(cluster))
     assert (tracker.cluster, tracker.leader) == (known, None)
 
     proxy.has_stale_addresses = False  # DNS is back, and says that these are the members' machines
