@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import os
 import ssl
 import sys
@@ -296,6 +297,25 @@ class Node(BackgroundProgram):
             return Facts.locked() if is_rejected_login(error) else None
         except (OSError, InvalidReply):
             return None
+
+    def has_foreign_server(self, facts: Facts | None) -> bool:
+        """Return whether `facts` came from another server on this node's port, such as a second cluster's.
+
+        The node may have been started by hand, without a pid file. It then holds the lock of its directory.
+        """
+        if facts is None or self.process() is not None:
+            return False
+        try:
+            handle = os.open(self.data_dir, os.O_RDONLY)
+        except OSError as error:
+            return isinstance(error, FileNotFoundError)
+        try:
+            fcntl.flock(handle, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except OSError:
+            return False
+        finally:
+            os.close(handle)
+        return True
 
     def _loading_facts(self, timeout: float) -> Facts | None:
         try:

@@ -280,7 +280,11 @@ def _status(options: argparse.Namespace) -> int:
 def _test(options: argparse.Namespace) -> int:
     directory = _directory(options)
     cluster = directory.open()
-    if locked := status.wrong_password(cluster.nodes, cluster.facts()):
+    facts = cluster.facts()
+    for node in cluster.nodes:
+        if node.has_foreign_server(facts[node.id]):  # the checks would write to that server
+            raise Refused(status.taken_port(node), exit_status.UNAVAILABLE)
+    if locked := status.wrong_password(cluster.nodes, facts):
         raise Refused(locked, exit_status.NO_PERMISSION)
     with arguments.commentary(options):
         problems = {

@@ -57,6 +57,8 @@ class Row:
     node: Node
     pid: int | None
     facts: Facts | None
+    is_port_taken: bool = False
+    """Whether the node is stopped, and a server of another cluster answers on its port."""
 
     @property
     def is_up(self) -> bool:
@@ -326,7 +328,10 @@ def _read_status(cluster: NodeSet) -> list[Row]:
     rows = []
     for node in cluster.nodes:
         process = node.process()
-        rows.append(Row(node, process.pid if process else None, facts[node.id]))
+        if node.has_foreign_server(facts[node.id]):
+            rows.append(Row(node, None, None, is_port_taken=True))
+        else:
+            rows.append(Row(node, process.pid if process else None, facts[node.id]))
     return rows
 
 
@@ -401,7 +406,9 @@ def print_table(rows: Sequence[Row], proxy_row: ProxyRow | None = None) -> None:
     if proxy_row is not None:
         proxy_row.print()
     for row in rows:
-        if row.pid is None and row.facts is not None:
+        if row.is_port_taken:
+            print(f"✗ {taken_port(row.node)}")
+        elif row.pid is None and row.facts is not None:
             port = row.node.port
             print(f"· {row.node.id} was not started from here: port {port} is served by {port_owner(port)}")
     if _are_up(rows):
@@ -439,6 +446,14 @@ def _padded(text: str, width: int) -> str:
     columns = sum(0 if c == "\ufe0f" else 2 if unicodedata.east_asian_width(c) == "W" else 1 for c in text)
     columns += text.count("\ufe0f")  # the variation selector makes the character before it wide
     return text + " " * (width - columns)
+
+
+def taken_port(node: Node) -> str:
+    """Return the message for a stopped node on whose port a server of another cluster answers."""
+    return (
+        f"{node.id} is stopped, and its port {node.port} belongs to another cluster now: stop "
+        f"{port_owner(node.port)}, or change the ports in {node.settings.config.parent}"
+    )
 
 
 def leader_elsewhere(facts: Mapping[str, Facts | None]) -> str:
