@@ -127,14 +127,21 @@ def marked(name: bytes) -> bytes:
 
 
 @contextlib.contextmanager
-def raising_in_marked_requests(countdown: Callable[[], Countdown | None]) -> Iterator[None]:
-    """Start a countdown whenever a request loop takes a marked request, on any node."""
+def raising_in_marked_requests(
+    countdown: Callable[[], Countdown | None], *, also_ahead: bool = False
+) -> Iterator[None]:
+    """Start a countdown whenever a request loop takes a marked request, on any node.
+
+    `also_ahead` includes `RequestLoop.preview`. A follower may add a whole transaction to the request group
+    of an earlier write, and no request loop then takes its EXEC.
+    """
     find = loop.find
 
     def find_and_start(args: Args) -> Command:
         command = find(args)  # the loop calls this for each name that is neither upper nor lower case
         caller = sys._getframe(1)
         is_its_turn = caller.f_code.co_name == "run"  # otherwise the step of an earlier request looks ahead
+        is_its_turn |= also_ahead and caller.f_code.co_name == "preview"
         if is_its_turn and args[0] == marked(args[0]) and (chosen := countdown()) is not None:
             chosen.start(caller)
         return command

@@ -105,7 +105,10 @@ def test_exception_at_any_call_is_the_reply_to_that_request(
     for calls in count():
         ask(observer, "DEL k z list", "RPUSH list a")
         countdown = Countdown(calls, (Planted, PlantedMemoryError)[calls % 2]())
-        with raising_in_marked_requests(lambda each=countdown: None if each.raised_in else each):  # type: ignore[misc]
+        with raising_in_marked_requests(
+            lambda each=countdown: None if each.raised_in else each,  # type: ignore[misc]
+            also_ahead=True,
+        ):
             got = ask(client, *sent)
         assert len(got) == len(sent), countdown.raised_in
         assert got[-1] == b"behind", countdown.raised_in
