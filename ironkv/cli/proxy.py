@@ -138,8 +138,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=_memory,
         default=512 << 20,
         metavar="SIZE",
-        help="memory limit for the buffers of all clients; above it, the clients with the largest "
-        "buffers are disconnected (default: 512mb)",
+        help="memory limit for the buffers of all clients; above it, large requests are refused, and at a "
+        "quarter more, clients are disconnected (default: 512mb)",
     )
     option = parser.add_argument_group("TLS for clients").add_argument
     option("--tls-port", type=port, default=0, metavar="PORT", help="port for clients with TLS")

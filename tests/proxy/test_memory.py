@@ -42,14 +42,19 @@ def test_a_pipeline_that_is_sent_before_any_reply_is_read(
     assert other.ask("PING") == [b"PONG"]
 
 
-def test_the_largest_client_is_closed(cluster: Cluster) -> None:
-    proxy = VirtualProxy(cluster, maxmemory_clients=1 << 20)
+def test_the_largest_transaction_fails(cluster: Cluster) -> None:
+    proxy = VirtualProxy(cluster, maxmemory_clients=4 << 20)
     small = proxy.client()
     large = proxy.client()
     queued = b"*2\r\n$4\r\nECHO\r\n$10000\r\n%b\r\n" % bytes(10_000)
     small.raw(b"MULTI\r\n" + queued * 10)
-    large.raw(b"MULTI\r\n" + queued * 200)
-    assert (small.is_closed, large.is_closed) == (False, True)
+    large.raw(b"MULTI\r\n" + queued * 600)
+    cluster.advance(300)
+    *before, error = large.ask("EXEC")
+    assert before == [b"OK", *[b"QUEUED"] * 600]
+    assert (error[:10], "--maxmemory-clients" in error) == ("-EXECABORT", True)
+    assert len(small.ask("EXEC")[-1]) == 10
+    assert not proxy.proxy.statistics.evicted_clients
 
 
 def test_small_replies_count(cluster: Cluster) -> None:

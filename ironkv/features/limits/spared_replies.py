@@ -5,13 +5,16 @@ pipeline is cut off after an INCR, the client's library sends the INCR again. Th
 writes beforehand, because it logs most of them without knowing their replies. So it delivers the replies,
 which are already in memory. The client's further requests wait until it has read them.
 
-A client is *stalled* if its buffers have not changed for `PATIENCE_S`. These clients are spared:
+A client is *stalled* if it has unread replies or is blocked, and its buffers have not changed for
+`PATIENCE_S`. These clients are spared:
 
     the limit is the default, and that much memory is still free   all but stalled ones that have not written
     an operator has set the limit, or less memory is free          those that have written and are not stalled
     the node is about to run out of memory                         only the largest of these
 
-In the first case, the rest of a pipeline that waits for its client to read does not count either.
+In the first case, the rest of a pipeline that waits for its client to read does not count either. Under the
+default limit, neither do the complete requests that a spared client has queued: they drain by themselves, and
+the node stops reading from a client that has 1 MB of them.
 Subscribers and clients without a login are never spared, because their output can grow without an end.
 """
 
@@ -49,15 +52,18 @@ class SparedReplies:
             if not size or client.listens or not client.authenticated:
                 continue
             unsent = client.buffer_sizes()[1]
+            has_unread = unsent > 0
             if is_ample:
                 unsent += _unread_pipeline(client)
+            if is_default:
+                unsent += client.queue_memory
             if not unsent:
                 continue
             last_size, since_s = before.get(client.id, (0, now_s))
             if size != last_size:
                 since_s = now_s
             self._seen[client.id] = size, since_s
-            is_stalled = now_s - since_s >= PATIENCE_S
+            is_stalled = now_s - since_s >= PATIENCE_S and (has_unread or client.blocked)
             reasons = client.has_written, not is_stalled
             if any(reasons) if is_ample else all(reasons):
                 spared[client] = unsent

@@ -148,9 +148,21 @@ class ProxyClient(ClientPart):
     def close(self, last: bytes = b"") -> None:
         self._socket.close(last)
 
+    @property
+    def is_slow(self) -> bool:
+        return self._socket.is_slow
+
+    @property
+    def awaits_write(self) -> bool:
+        return any(map(is_write, self._requests))
+
+    def shed(self) -> None:
+        memory = self.memory
+        if not self._size_check.drop_incomplete(memory):
+            self._size_check.drop_transaction(memory)
+
     def evict(self) -> None:
-        if not self._size_check.drop_incomplete(self.memory):
-            self._socket.evict()
+        self._socket.evict()
 
     def on_leave(self) -> None:
         """Count this client in the statistics if it has disconnected with a write still unanswered.

@@ -70,3 +70,14 @@ class SizeCheck(ClientPart):
         parser.refuse(crowded_out(_OWN_LIMIT))
         self._client.wait_for_tick()
         return True
+
+    def drop_transaction(self, memory: int) -> None:
+        """Fail the open transaction if it is most of the client's `memory`, and its EXEC is not sent yet."""
+        transaction = self._state.transaction
+        if transaction is None or 2 * transaction.memory <= memory or self._client.wave is not None:
+            return
+        backend = self._backends.current
+        if backend.may_have_written or any(args[0].upper() == b"EXEC" for args in self._requests):
+            return
+        transaction.discard_requests(crowded_out(_OWN_LIMIT).wire)
+        backend.drop_link()  # the leader still has the transaction, and a new link gets the failed one

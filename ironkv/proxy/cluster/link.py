@@ -28,6 +28,8 @@ from ironkv.system.keepalive import send_probes, unacknowledged_s
 
 BUFFERED_MAX: Final = 1 << 20
 """Bytes of an incomplete reply from which it is passed on in parts, instead of being collected in memory."""
+PRESSED_MAX: Final = 16 << 10
+"""Replaces `BUFFERED_MAX` while the proxy is short of memory, as with 1,000 large replies at once."""
 COUNTED_MAX: Final = 64 << 10
 """Maximum bytes of a chunk that is offered to `LinkOwner.take_chunk`. Larger ones seldom end with a reply."""
 IDLE_PROBES: Final = (range(10, 15), 2, 6)
@@ -101,6 +103,11 @@ class LinkOwner:
 
     def on_reply(self, wire: bytes) -> None:
         """Handle a message, or the reply to a request that was sent with `NodeLink.write`."""
+
+    @property
+    def is_short_of_memory(self) -> bool:
+        """Whether a reply is to be passed on in parts from `PRESSED_MAX` instead of `BUFFERED_MAX` bytes."""
+        return False
 
     def takes_parts(self) -> bool:
         """Return whether the next reply may be passed to `on_part` before it is complete."""
@@ -368,7 +375,8 @@ class NodeLink(asyncio.Protocol):
     def _begins_parts(self) -> bool:
         """Return whether to pass on the incomplete reply in parts. The proxy reads some kinds only whole."""
         splitter = self._splitter
-        if splitter.buffered_bytes < BUFFERED_MAX or self._asked:
+        buffered_max = min(PRESSED_MAX, BUFFERED_MAX) if self._owner.is_short_of_memory else BUFFERED_MAX
+        if splitter.buffered_bytes < buffered_max or self._asked:
             return False
         if splitter.first_byte in b">-+":  # a push, an error or a status
             return False

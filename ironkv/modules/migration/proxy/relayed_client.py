@@ -24,6 +24,7 @@ from ironkv.proxy.client.connection_state import ConnectionState
 from ironkv.proxy.client.request_queue import RequestQueue
 from ironkv.proxy.cluster.link_queue import LinkQueues
 from ironkv.proxy.core import ProxyCore
+from ironkv.proxy.requests import is_write
 from ironkv.request_rules.buffer_limits import has_subscribe
 from ironkv.resp.parser import SINGLE
 
@@ -251,6 +252,17 @@ class RelayedClient:
 
     def close(self, last: bytes = b"") -> None:
         self.socket.close(last)
+
+    @property
+    def is_slow(self) -> bool:
+        return self.socket.is_slow
+
+    @property
+    def awaits_write(self) -> bool:
+        return any(map(is_write, self._queue.requests))
+
+    def shed(self) -> None:
+        """Do nothing, because the source decides about the requests of a relayed client."""
 
     def evict(self) -> None:
         self.socket.evict()
