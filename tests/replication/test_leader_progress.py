@@ -36,7 +36,7 @@ def test_followers_wait_only_for_a_leader_that_makes_progress(
     [
         ("SUNION s", False),
         ("SET a 1;SUNION s", False),
-        ("MULTI;SET a 1;SUNION s;EXEC", False),
+        ("MULTI;SET a 1;SUNION s;EXEC", True),  # a dry run, which every other leader would need as well
         ("MULTI;SET a 1;GEOPOS s a;EXEC", False),
         ("EVAL return(redis.call('SUNION','s')) 0", False),
         ("SUNIONSTORE d s", True),
