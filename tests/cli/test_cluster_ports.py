@@ -145,7 +145,7 @@ def test_taken_port_of_an_existing_node_has_a_remedy(tmp_path: Path, monkeypatch
     monkeypatch.setattr(lifecycle, "port_is_free", lambda *_: False)
     monkeypatch.setattr(lifecycle, "port_owner", lambda _: "a server")
     with pytest.raises(Refused, match=r"Stop that program, .* --port 7500"):
-        lifecycle._check_ports([node_with(tmp_path, "")])
+        lifecycle.check_ports([node_with(tmp_path, "")])
 
 
 @pytest.mark.parametrize("setting", ["ca_cert_file", "cert_file"])

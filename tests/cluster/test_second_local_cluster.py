@@ -1,8 +1,9 @@
-"""The commands of a local cluster leave another cluster alone."""
+"""The commands of a local cluster leave another cluster alone, and a refused start changes nothing."""
 
 from __future__ import annotations
 
 import json
+import socket
 from types import SimpleNamespace
 
 import pytest
@@ -70,3 +71,29 @@ def test_a_node_that_was_started_by_hand_is_no_stranger(first):
         pid_path.write_bytes(saved)
     assert "node1 was not started from here" in shown
     assert "another cluster" not in shown
+
+
+def test_a_refused_start_changes_nothing(first):
+    port, spare = free_ports(2)
+    directory = ClusterDirectory(first.cluster.directory)
+    assert first.run("start", "--proxy-port", str(port)).returncode == 0
+    stopped = first.nodes[2]
+    stopped.kill()
+
+    def state():
+        return first.pids(), directory.proxy(directory.open()).process(), directory.proxy_ports()
+
+    def refused(*words):
+        result = first.run("start", *map(str, words))
+        assert result.returncode
+        assert state() == before
+        return result.stderr
+
+    before = state()
+    with socket.create_server(("127.0.0.1", spare)):
+        assert "another with --proxy-port" in refused("--proxy-port", spare, "--forward")
+        assert "another with --fail-fast-port" in refused("--fail-fast-port", spare)
+    assert "another with --proxy-port" in refused("--proxy-port", stopped.port)
+    with socket.create_server(("127.0.0.1", stopped.port)):
+        assert "Nothing was started" in refused("--proxy-port", spare, "--forward")
+    assert first.run("start", "--proxy-port", str(spare), "--fail-fast-port", str(port)).returncode == 0

@@ -275,7 +275,7 @@ def test_the_proxy_keeps_its_fail_fast_port_until_that_is_removed(script: Script
         taken = start("--proxy-port", port, "--fail-fast-port", script.nodes[0].port)
         assert "choose another with --fail-fast-port" in taken.stderr
 
-        assert start("--fail-fast-port", fail_fast_port).returncode == 0
+        assert start("--proxy-port", port, "--fail-fast-port", fail_fast_port).returncode == 0
         assert f"port {port}, fail-fast port {fail_fast_port}" in script.run("restart", "proxy").stdout
         assert json.loads(script.run("status", "--json").stdout)["proxy"]["fail_fast_port"] == fail_fast_port
         assert "the proxy is already running" in start("--proxy-port", port).stdout

@@ -22,7 +22,13 @@ from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.local import lifecycle, smoke_test, status
 from ironkv.cli.local.directory import DEFAULT, VARIABLE, ClusterDirectory
 from ironkv.cli.local.lifecycle import GRACE_S
-from ironkv.cli.local.ports import FIRST_NODE_PORT, PROXY_ABOVE, check_proxy_options, choose_ports
+from ironkv.cli.local.ports import (
+    FIRST_NODE_PORT,
+    PROXY_ABOVE,
+    check_proxy_options,
+    check_proxy_ports_are_free,
+    choose_ports,
+)
 
 NODES: Final = 3
 
@@ -165,10 +171,13 @@ def _start(options: argparse.Namespace) -> int:
     with _changing(directory, options):
         running = [node.id for node in cluster.nodes if node.process() is not None]
         names = [node.id for node in _chosen(cluster, options.ids)]
-        if options.proxy_port is None and options.fail_fast_port is None:
-            proxy = _chosen_proxy(directory, cluster, options.ids)
-        else:
-            _change_proxy_ports(directory, cluster, options.proxy_port, options.fail_fast_port)
+        # All checks come first, so that a refused command has stopped and saved nothing.
+        lifecycle.check_ports([cluster[name] for name in names if name not in running])
+        has_ports = options.proxy_port is not None or options.fail_fast_port is not None
+        proxy = None
+        if has_ports or _chosen_proxy(directory, cluster, options.ids) is not None:
+            proxy_ports = _checked_proxy_ports(directory, cluster, options.proxy_port, options.fail_fast_port)
+            _change_proxy_ports(directory, cluster, proxy_ports)
             proxy = directory.proxy(cluster)
         if not options.forward:
             if not running:
@@ -182,22 +191,37 @@ def _start(options: argparse.Namespace) -> int:
     return _show(directory, cluster, options, after_start=True)
 
 
-def _change_proxy_ports(
+def _checked_proxy_ports(
     directory: ClusterDirectory, cluster: NodeSet, port: int | None, fail_fast_port: int | None
-) -> None:
-    """Save the proxy's ports, and stop a proxy that has other ones. None keeps a port, and 0 removes it."""
-    former_port, former_fail_fast_port = directory.proxy_ports()
+) -> tuple[int, int]:
+    """Return the ports that the proxy will have. None keeps a port, and 0 removes it. Raises Refused."""
+    former_ports = directory.proxy_ports()
     if port is None:
-        port = former_port
+        port = former_ports[0]
     if fail_fast_port is None:
-        fail_fast_port = former_fail_fast_port if port else 0
+        fail_fast_port = former_ports[1] if port else 0
     check_proxy_options(port, fail_fast_port)
-    if (port, fail_fast_port) == (former_port, former_fail_fast_port):
+    former = directory.proxy(cluster)
+    own = former_ports if former is not None and former.process() is not None else ()
+    for each, option in ((port, "--proxy-port"), (fail_fast_port, "--fail-fast-port")):
+        for node in cluster.nodes:
+            if each and each in (node.port, node.settings.cluster_port, node.settings.http_port):
+                raise Refused(
+                    f"port {each}, which the proxy needs, belongs to {node.id}: choose another with {option}",
+                    exit_status.UNAVAILABLE,
+                )
+    check_proxy_ports_are_free(0 if port in own else port, 0 if fail_fast_port in own else fail_fast_port)
+    return port, fail_fast_port
+
+
+def _change_proxy_ports(directory: ClusterDirectory, cluster: NodeSet, ports: tuple[int, int]) -> None:
+    """Save the proxy's ports, and stop a proxy that has other ones."""
+    if ports == directory.proxy_ports():
         return
     former = directory.proxy(cluster)
     if former is not None and former.process() is not None:
         lifecycle.stop([former], GRACE_S)
-    directory.set_proxy_ports(port, fail_fast_port)
+    directory.set_proxy_ports(*ports)
 
 
 def _bring_up(
