@@ -37,7 +37,7 @@ PAIRS: Final = 8
 QUICK_PAIRS: Final = 3
 ROUNDS: Final = 12
 """Rounds of each workload in each pair. The number is even, so that each version goes first equally often."""
-SETTINGS: Final = {
+SETTINGS: Final[dict[str, dict[str, int | str]]] = {
     "snapshot": {"after_work_ms": 1 << 40},
     "raft": {"election_timeout_ms": 2_000, "heartbeat_ms": 250, "reads": "read_index"},
 }
