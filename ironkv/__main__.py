@@ -11,7 +11,6 @@ import contextlib
 import faulthandler
 import gc
 import glob
-import itertools
 import logging
 import os
 import resource
@@ -37,8 +36,6 @@ from ironkv.system.progress import CHECKING
 from ironkv.version import full_version
 
 REPORT_EVERY_S = 2.0
-OWN_NAMES = ("identity", "origins", "journal.mark", "journal", "snapshots")
-"""Names of the node's data, which must stay even if a directive such as `appenddirname` names one."""
 GC_THRESHOLDS = (50_000, 50, 2**31 - 1)
 """Arguments of `gc.set_threshold`.
 
@@ -86,7 +83,6 @@ def serve(arguments: Sequence[str], program: str) -> int:
             f"The log is in {settings.log.file}",
             file=sys.stderr,
         )
-    _rename_files_of_redis(settings)
     _warn_of_unused_data(settings)
     _fit_maxclients(settings)
     try:
@@ -100,28 +96,14 @@ def _files_of_redis(settings: Settings) -> list[Path]:
     return [directory / name for name in settings.redis_files if name and os.path.exists(directory / name)]
 
 
-def _rename_files_of_redis(settings: Settings) -> None:
-    """Rename the files that Redis has left, so that a backup job fails instead of copying old data."""
-    for path in _files_of_redis(settings):
-        if path.parent != Path(settings.node.data_dir) or path.name in OWN_NAMES:
-            continue
-        names = (f"{path}.stale{number or ''}" for number in itertools.count())
-        name = next(itertools.filterfalse(os.path.lexists, names))
-        try:
-            path.rename(name)
-            outcome = f"so it was renamed to {name}"
-        except OSError as error:
-            outcome = f"and cannot rename ({error.strerror}): move it away"
-        logging.warning(
-            "%s is a Redis file that IronKV never updates, not even with BGSAVE, %s. For backups, use "
-            "`ironkv backup`",
-            path,
-            outcome,
-        )
-
-
 def _warn_of_unused_data(settings: Settings) -> None:
     """Warn of files in the data directory that look like the node's data, but that the node ignores."""
+    for path in _files_of_redis(settings):
+        logging.warning(
+            "%s is a Redis file that IronKV never updates, not even with BGSAVE. For backups, use `ironkv "
+            "backup`",
+            path,
+        )
     directory = Path(settings.node.data_dir)
     if not os.path.exists(directory / "identity"):
         for inner in glob.glob("*/identity", root_dir=directory):  # `cp -r new/node1 DIR` leaves this

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import errno
-import os
 import re
 import shlex
 import socket
@@ -15,11 +13,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest import mock
 
 import pytest
 
-from ironkv.__main__ import _rename_files_of_redis, _warn_of_unused_data
+from ironkv.__main__ import _warn_of_unused_data
 from ironkv.admin.client.connection import Client
 from ironkv.admin.local.cluster import node_file
 from ironkv.cli.__main__ import main
@@ -153,38 +150,16 @@ def test_a_dump_of_redis_must_be_imported_and_port_0_is_a_free_port(tmp_path: Pa
             client.authenticate("x")
             assert client.call("GET", "key") == b"kept"
             assert client.call("CONFIG", "GET", "port") == [b"port", b"%d" % port]
-    assert not (tmp_path / "d" / "dump.rdb").exists(), "a backup job would keep copying it"
-    assert (tmp_path / "d" / "dump.rdb.stale").read_bytes() == dump
 
 
 def test_data_that_the_node_does_not_use_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / "node1").mkdir()
-    (tmp_path / "node1" / "identity").touch()
-    settings: Any = SimpleNamespace(node=SimpleNamespace(data_dir=tmp_path))
+    for name in ("dump.rdb", "node1/identity"):
+        (tmp_path / name).touch()
+    settings: Any = SimpleNamespace(node=SimpleNamespace(data_dir=tmp_path), redis_files=["dump.rdb"])
     _warn_of_unused_data(settings)
+    assert "dump.rdb is a Redis file" in caplog.text
     assert f"ignores the data in {tmp_path / 'node1'}" in caplog.text
-
-
-def test_files_of_redis_are_renamed_and_never_lost(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    names = ["dump.rdb", "appendonlydir", "journal"]
-    settings: Any = SimpleNamespace(node=SimpleNamespace(data_dir=tmp_path), redis_files=names)
-    for name in names[1:]:
-        (tmp_path / name).mkdir()
-    for content in ("first", "second"):
-        (tmp_path / "dump.rdb").write_text(content)
-        _rename_files_of_redis(settings)
-    assert sorted(os.listdir(tmp_path)) == [
-        "appendonlydir.stale",
-        "dump.rdb.stale",
-        "dump.rdb.stale1",
-        "journal",
-    ]
-    assert (tmp_path / "dump.rdb.stale").read_text() == "first"
-    assert f"renamed to {tmp_path}/dump.rdb.stale1" in caplog.text
-    (tmp_path / "dump.rdb").touch()
-    with mock.patch.object(Path, "rename", side_effect=OSError(errno.EBUSY, "busy")):  # a bind mount
-        _rename_files_of_redis(settings)
-    assert "cannot rename (busy)" in caplog.text
 
 
 @pytest.mark.parametrize(
