@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ironkv.admin.diagnosis import credential_checks, host_checks, judgment
+from ironkv.admin.diagnosis import cluster_checks, credential_checks, host_checks, judgment
 from ironkv.admin.diagnosis.findings import Finding, Level
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.cli.online import disk
@@ -491,3 +491,11 @@ def test_nodes_in_pods_get_advice_for_kubernetes() -> None:
     assert "Kubernetes restarts it. If it stays down, `kubectl -n prod describe pod node3`" in said
     assert "kubernetes.md#replace-a-lost-volume" in said
     assert "`kubectl -n prod describe pod node2 node3`" in advice_without("node2", "node3")
+
+
+def test_election_timeouts_may_differ_if_no_node_uses_a_lease():
+    nodes = cluster(**{"raft.election_timeout_ms": "2000"})
+    for node in nodes:
+        node.config["raft.reads"] = "auto"
+        node.info["host_clock_may_stop"] = "1"
+    assert [finding.level for finding in cluster_checks._leases(nodes)] == [Level.FINE]

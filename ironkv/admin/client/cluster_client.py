@@ -319,6 +319,8 @@ class ClusterClient:
 
     def _no_leader(self, search: _LeaderSearch) -> NoLeader:
         what = self.name or f"the cluster at {self.access.host}:{self.access.port}"
+        if search.refusal.startswith("TRYAGAIN"):  # the leader serves, and refuses only this request
+            return NoLeader(f"{what} has refused the request for {self.patience_s:g} s: {search.refusal}")
         reason = search.refusal or search.obstacle
         return NoLeader(f"{what} was not available for {self.patience_s:g} s: {reason}")
 

@@ -397,6 +397,11 @@ def _versions(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         )
 
 
+def _uses_lease(node: NodeStatus) -> bool:
+    mode = node.config.get("raft.reads")
+    return mode == "lease" or (mode == "auto" and node.info.get("host_clock_may_stop") != "1")
+
+
 def _leases(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     """Report settings and clocks that could make lease reads stale.
 
@@ -407,9 +412,7 @@ def _leases(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     timeouts = {
         node.id: timeout for node in there if (timeout := node.config.get("raft.election_timeout_ms"))
     }
-    if len({*timeouts.values()}) > 1 and any(
-        node.config.get("raft.reads") in ("auto", "lease") for node in there
-    ):
+    if len({*timeouts.values()}) > 1 and any(map(_uses_lease, there)):
         yield trouble(
             "leases", f"raft.election_timeout_ms differs: {by_value(timeouts)}. A disconnected leader with a longer timeout "
             "may serve stale reads. Stop all nodes and set the same value on each",

@@ -189,7 +189,7 @@ def _writes(node: NodeStatus) -> Iterator[Finding]:
         yield warning(
             "writes",
             f"{node.id} has refused commands with OOM or MISCONF {RECENTLY} ({count:,} in total). Check "
-            "maxmemory, and the free memory and disk space of the machine",
+            "maxmemory, maxmemory-clients, and the free memory and disk space of the machine",
         )
 
 
@@ -323,7 +323,8 @@ def _blocked_clients(node: NodeStatus) -> Iterator[Finding]:
         yield trouble(
             "scripts",
             f"{node.id} has been running one script for {duration(ran_ms / 1000)}, which blocks its "
-            "clients. Abort the script with SCRIPT KILL or FUNCTION KILL, which discards all of its writes",
+            "clients. Stop the script's client if that retries. Then abort the script with SCRIPT KILL or "
+            "FUNCTION KILL, which discards all of its writes",
         )
     if (left_ms := node.number("paused_all_milliseconds")) > 0:
         yield trouble(
