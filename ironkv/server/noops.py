@@ -22,7 +22,7 @@ from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.reads import ROUND, Reads
 from ironkv.state.commands.scripting.redis_call import REPEATED_BY_UNDO
-from ironkv.state.commands.table import Args, Command, heads_group
+from ironkv.state.commands.table import Args, Command, NoopCheck, heads_group
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
 from ironkv.system import clock
 
@@ -54,8 +54,11 @@ class Noops:
         The client may be suspended until the replies can be sent. `header` is a proxy's header in front of
         the requests, which has not run. It gets the reply OK along with the no-ops.
         """
+        check = command.noop_check
+        if check is None or not self.may_skip_log(client):
+            return 0
         began = clock.stopwatch_ns()
-        answers = self._check(client, command, requests)
+        answers = self._check(check, client, command, requests)
         count = len(answers)
         if not count:
             return 0
@@ -72,11 +75,8 @@ class Noops:
         command.usage.took(took_ns, count)
         return count
 
-    def _check(self, client: Client, command: Command, requests: list[Args]) -> list[Reply]:
+    def _check(self, check: NoopCheck, client: Client, command: Command, requests: list[Args]) -> list[Reply]:
         """Return the replies to the no-ops at the start of `requests`."""
-        check = command.noop_check
-        if check is None or not self.may_skip_log(client):
-            return []
         if self._group.persistence.undo_point.flush is not None and REPEATED_BY_UNDO in command.own_traits:
             return []
         keyspace = self._group.keyspace

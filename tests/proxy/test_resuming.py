@@ -359,7 +359,7 @@ def test_a_cluster_from_a_backup_resumes_nobody(
     """Its log has other entries under the same indexes."""
     app.ask("SUBSCRIBE a")
     link_of(proxy).is_cut = True
-    monkeypatch.setattr(Lineage, "cluster_id", "another")
+    monkeypatch.setattr(Lineage, "cluster_id", "0123456789abcdef")
     proxy.fail_over()
     assert app.is_closed
 

@@ -61,7 +61,7 @@ def test_write_that_arrives_at_the_end_of_a_slow_script_gets_the_current_time(
     other = leader.client()
     end_thread = hold_threads(leader)
     assert run(slow, LONG + INCR, "n") is None
-    cluster.advance(3000)
+    cluster.advance(900)  # a longer script is an outage, in which the write would be held
     end_thread()
     assert other.ask("SET k v PX 2000") == [b"OK"]
     cluster.advance(100)

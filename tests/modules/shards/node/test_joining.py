@@ -66,14 +66,14 @@ def test_each_access_setting_must_be_equal(shards: Shards) -> None:
     new = shards.start(1)
     open_all_ports(first.leader().settings)
     settings = open_all_ports(new.leader().settings)
-    links = new.leader().links
+    identity = new.leader().links.identity
     ours = report(first, "a-password")
     assert [*access_differences(ours, report(new, "a-password"))] == []
     for key, value in DIFFERENT.items():
         section, _, name = key.partition(".")
         with pytest.MonkeyPatch.context() as patch:
             if key in ("cluster.secret", "cluster.previous_secret"):
-                patch.setattr(links, name, value.encode())
+                patch.setattr(identity, name, value.encode())
             else:
                 patch.setattr(getattr(settings, section), name, value)
             steps = " ".join(access_differences(ours, report(new, settings.server.requirepass)))
