@@ -13,6 +13,7 @@ the request has run only once, at the time of the retry.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from ironkv.errors import CommandError
@@ -20,6 +21,7 @@ from ironkv.replication.group import Group
 from ironkv.resp import replies
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
+from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.reads import ROUND, Reads
 from ironkv.state.commands.scripting.redis_call import REPEATED_BY_UNDO
 from ironkv.state.commands.table import Args, Command, NoopCheck, heads_group
@@ -33,6 +35,10 @@ class Noops:
     def __init__(self, group: Group, reads: Reads) -> None:
         self._group = group
         self._reads = reads
+        self.on_failed_round = ExtensionPoint[Callable[[Client, int], None]](
+            "Noops.on_failed_round", lambda client, term: None
+        )
+        """Told that a client's request will run again, because this node could not confirm its term."""
 
     def may_skip_log(self, client: Client) -> bool:
         """Return whether the applied state can tell if the client's next write is a no-op."""
@@ -121,7 +127,10 @@ class Noops:
         if client.lost:
             return
         group = self._group
-        if not (group.leading and group.driver.core.hard.term == term):
+        has_led = group.leading and group.driver.core.hard.term == term
+        if not (has_led and is_current):
+            self.on_failed_round.current(client, term)
+        if not has_led:
             # If the round has succeeded, it has asked the next leader, and says nothing about `answers`.
             _put_back(client, requests)
             client.resume()

@@ -8,7 +8,7 @@ PLANTS = (
     Plant(
         "rounds: the next leader's round confirms the reply to a no-op",
         "server/noops.py",
-        "if not (group.leading and group.driver.core.hard.term == term):",
+        "if not has_led:",
         "if False:",
         ROUNDS,
     ),

@@ -60,7 +60,7 @@ class OwedByFormerLeader(Gate):
 
 
 class TriedByFormerLeader(Gate):
-    """Marks a client whose blocking command this node was running when it lost the leadership.
+    """Marks a client whose blocking command or no-op this node was running when it lost the leadership.
 
     The command, such as a BLPOP, goes back into the client's queue, and is then forwarded like a new request.
     This node must still count as the first of the command's two failed leaders, so the mark stores the Raft
@@ -127,6 +127,9 @@ class FormerLeader:
         self._group.events.role_changed.subscribe(self._on_role_change)
         self._group.events.stepped_down.subscribe(self._on_step_down)
         self._group.events.refused.subscribe(self._on_refused)
+        server.writes.noops.on_failed_round.provide(
+            lambda client, term: client.enter(TriedByFormerLeader(term))
+        )
 
     def _on_role_change(self) -> None:
         if self._group.leading:
