@@ -35,7 +35,7 @@ class Noops:
     def __init__(self, group: Group, reads: Reads) -> None:
         self._group = group
         self._reads = reads
-        self.on_failed_round = ExtensionPoint[Callable[[Client, int], None]](
+        self.on_failed_round = ExtensionPoint[Callable[[Client, int], object]](
             "Noops.on_failed_round", lambda client, term: None
         )
         """Told that a client's request will run again, because this node could not confirm its term."""

@@ -118,7 +118,7 @@ def test_write_that_happens_at_the_second_lost_leader_gets_its_reply(cluster: Cl
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("request_", [f"SET k {MARK}", f"BLPOP {MARK} 0", f"DEL {MARK}"])
+@pytest.mark.parametrize("request_", [f"SET k {MARK}", f"BLPOP {MARK} 0", f"SET opened {MARK} NX"])
 def test_deposed_leader_counts_itself(cluster: Cluster, marks: Marks, request_: str) -> None:
     marks.fault = "stall"
     client = cluster.nodes["node1"].client().send(request_)
