@@ -443,7 +443,7 @@ def _verify(
                 (written,) = write_shards([shard], report)
             except TooOld:  # the usual remedy does not help, because SAVE uploads nothing
                 raise FatalError(
-                    "only an older version of IronKV can restore the newest point, until the archive gets a "
+                    "this version of IronKV cannot restore the newest point, until the archive gets a "
                     "snapshot from the upgraded cluster. That takes up to archive.snapshot_every_s "
                     f"({OLD_DATA_GUIDE})"
                 ) from None
