@@ -2,6 +2,7 @@
 
     test_contents     this version loads each type, encoding and table, with the same keys, values and TTLs
     test_logs         it replays every write command with the same reply and digest, and loads every level
+    test_forms        it does so with thousands of other forms of these commands
     test_clusters     it opens the directories, backups and archives of the versions before 1.0
     test_newer_data   it says so if data is of a newer version, and leaves that data as it is
     test_old_logs     it leaves a log of the levels 1 to 3 as it is, and the error's advice works (nightly)
@@ -12,7 +13,8 @@
     opening           starts nodes on a recording, or restores it
     results           replays a log, with the code of any version
     writes            a request for every write command
-    record            records this version, with `record_contents` and `record_logs`
+    forms             chosen and random requests for the commands on keys
+    record            records this version, with `record_contents`, `record_logs` and `record_forms`
 
 The folder `recordings` has files named `KIND-VERSION.tar.xz`. Never delete one, and never record a released
 version again to make a test pass: users have such files, too.
@@ -36,6 +38,9 @@ logs
     NAME.results        the digest and the replies after each entry of the directory NAME (`results`)
     NAME.json           what clients have read at that point (`contents`)
     An old version has only those of these files that it could write.
+
+forms
+    forms/, forms.results                    the directory of one node that has got the requests of `forms`
 
 clusters, of the versions up to 0.10.0
     node1/ to node3/    a cluster with a snapshot, whose last node was killed; backup is from that cluster

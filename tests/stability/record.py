@@ -14,7 +14,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from bench import history
-from tests.stability import RECORDINGS, record_contents, record_logs
+from tests.stability import RECORDINGS, record_contents, record_forms, record_logs
 from tests.stability.record_logs import Version
 
 
@@ -46,8 +46,9 @@ def extracted(commit: str, parent: str) -> Version:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("commit", nargs="?", help="record only the logs, with the code of this commit")
+    parser.add_argument("commit", nargs="?", help="record only logs and forms, with the code of this commit")
     parser.add_argument("--after", metavar="COMMIT", help="the version before that commit, for a held level")
+    parser.add_argument("--forms", action="store_true", help="record only the forms")
     options = parser.parse_args()
     with TemporaryDirectory() as code:
         if options.commit:
@@ -56,6 +57,11 @@ def main() -> None:
         else:
             version = Version(history.ROOT)
             earlier = extracted(history.PREVIOUS_COMMIT, code)
+        with recording(f"forms-{version.name}") as (_, target):
+            record_forms.record(version, target)
+        if options.forms:
+            return
+        if not options.commit:
             with recording(f"contents-{version.name}") as folders:
                 record_contents.record(*folders)
         with recording(f"logs-{version.name}") as folders:
