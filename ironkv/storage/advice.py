@@ -19,6 +19,7 @@ from ironkv.errors import FatalError
 
 FULL_DISK_GUIDE: Final = "docs/guides/repair.md#a-full-disk"
 GUIDE: Final = "docs/guides/repair.md#a-node-whose-disk-is-lost-or-damaged"
+UPGRADE_GUIDE: Final = "docs/guides/repair.md#a-write-fails-during-an-upgrade"
 KEEP_DIRECTORY: Final = f"Nothing was changed. Keep the data directory, and see {GUIDE}"
 """Advice that is safe for any node. Use it where the path of the data directory is not known."""
 
@@ -66,7 +67,7 @@ def after_damage(directory: Path, *, can_salvage: bool = True) -> str:
 def how_to_skip(directory: Path) -> str:
     """Return instructions for skipping a log entry that crashes or blocks the node.
 
-    The text completes a sentence such as "If an upgrade does not help, ", and ends with the `ironkv skip`
+    The text completes a sentence such as "If the entry never finishes, ", and ends with the `ironkv skip`
     command, so that the caller can append options.
     """
     command = f"ironkv skip {shlex.quote(str(directory.absolute()))}"

@@ -36,7 +36,7 @@ from ironkv.errors import FatalError, OtherVersion
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import Deferred
-from ironkv.storage.advice import is_single_server
+from ironkv.storage.advice import UPGRADE_GUIDE, is_single_server
 from ironkv.storage.codec import checksum_of
 from ironkv.storage.skips import SKIPPED, Skip, read_skips, record_skip
 
@@ -215,7 +215,8 @@ def first_failure(directory: Path, timeout_s: float, quiet: bool = True) -> Fail
     """Return the first entry that fails, crashes or takes more than `timeout_s`, or None if there is none.
 
     The first replay applies whole entries, as a node does. If an entry fails, a second replay tracks the
-    items of that entry to find the failing one. Raises FatalError if the directory is damaged or too old.
+    items of that entry to find the failing one. Raises FatalError if the directory is damaged or too old, or
+    if the only failure is that of a write, which a node gets past without a skip.
     """
     failure = _replay_in_child(directory, timeout_s, quiet, 0)
     if failure is None:
@@ -284,7 +285,18 @@ def _replay(directory: Path, examined: int, applying: _Position, sender: Connect
     except Exception as error:
         sender.send(str(error) or repr(error))
     else:
-        sender.send(None)
+        sender.send(_failed_write(machine.suspect_index) if machine.suspect_index and not examined else None)
+
+
+def _failed_write(index: int) -> str:
+    """Return the message for a write that fails, although the replay gets past its entry.
+
+    The answer "every entry can be applied" would lead the operator to install this version on all nodes.
+    """
+    return (
+        f"a write in entry {index} fails with this version of IronKV, but needs no skip. Another version may "
+        f"have applied and acknowledged the write, so do not install this one on other nodes: {UPGRADE_GUIDE}"
+    )
 
 
 def _with_markers(items: list[Any], applying: _Position) -> list[object]:

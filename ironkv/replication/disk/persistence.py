@@ -181,11 +181,12 @@ class Persistence:
         if isinstance(fault, FatalInternalError) or not isinstance(fault, FatalError):
             cause = str(fault) if isinstance(fault, FatalError) else repr(fault)
             return FatalInternalError(
-                f"entry {entry.index} cannot be applied: {cause}. If neither a restart nor an upgrade helps, "
-                f"{advice}"
+                f"entry {entry.index} cannot be applied: {cause}. If neither a restart nor the previous or a "
+                f"newer version helps, {advice}"
             )
         return FatalError(
-            f"entry {entry.index} cannot be applied: {fault}. If an upgrade does not help, {advice}"
+            f"entry {entry.index} cannot be applied: {fault}. If the previous or a newer version does not "
+            f"help, {advice}"
         )
 
     @property

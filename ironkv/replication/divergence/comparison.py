@@ -39,6 +39,7 @@ from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.state.commands.costs.model import FREE
 from ironkv.state.machine.items import Effects
 from ironkv.state.tables import feature_level
+from ironkv.storage.advice import UPGRADE_GUIDE
 from ironkv.storage.snapshots import transfer
 
 log = logging.getLogger(__name__)
@@ -236,13 +237,20 @@ class ReplicaComparison(ReplyReceiver):
         return bool(self._group.driver.core.configuration.voters - {self._me})
 
     def _stop_if_suspect(self, peer: str) -> None:
-        """Raise FatalError if an effect has failed here, because `peer` runs another version."""
+        """Raise FatalError if an effect has failed here, because `peer` runs another version.
+
+        `peer` may have applied and acknowledged the write. So the nodes of this version must not confirm each
+        other's data, even if they are a majority. The advice is always to install the version of `peer`: this
+        version is known to fail, and if the other one fails too, nothing is lost by trying it.
+        """
         index = self._group.machine.suspect_index
         if index and not self._group.persistence.refetching.active:
             raise FatalError(
                 f"a write in entry {index} has failed unexpectedly on this node. The nodes cannot compare "
-                f"their data, because {peer} runs another version of IronKV: upgrade all nodes to the same "
-                "version"
+                f"their data, because {peer} runs another version of IronKV, which may have applied the "
+                f"write. Install the version of {peer} on this node before you start it again. Do not "
+                f"install this node's version on {peer}, because that can lose an acknowledged write: "
+                f"{UPGRADE_GUIDE}"
             )
 
     def _accept(self, index: int, right: bytes) -> None:
