@@ -92,6 +92,7 @@ from ironkv.server.loading import LoadingGate
 from ironkv.server.server import Server
 
 GATES: Final = (
+    SparedPace,  # waits; first, because a later gate may answer the request itself
     TriedByFormerLeader,  # counts this node's attempt
     OwedByFormerLeader,  # waits
     DividedGroup,  # TRYAGAIN
@@ -104,7 +105,6 @@ GATES: Final = (
     AllPaused,  # waits
     PausedForLevel,  # waits
     AwaitingUsers,  # waits
-    SparedPace,  # waits
     PublisherThrottle,  # waits
     PausedForSuccessor,  # waits; before the queue, which would refuse a command with MISCONF
     PausedForExpiredKeys,  # waits; before the queue, which would refuse a command with OOM

@@ -53,7 +53,8 @@ def test_users_are_limited_also_in_pipelines_and_transactions(cluster: Cluster, 
     cluster.advance(200)
     assert [ABOVE in str(client.take()) for client in clients] == [False, False, True]
     for extra in ("PING", "EVAL return 0"):
-        assert ABOVE in str(leader.client().ask("MULTI", user("c"), extra, "EXEC")[-1][0])
+        refused = leader.client().ask("MULTI", user("c"), extra, "EXEC")[-1]
+        assert (refused[:10], ABOVE in refused) == ("-EXECABORT", True)
     assert leader.client().ask(user("a", 10), user("c")) == [b"OK", b"OK"]
     assert {len(node.keyspace.tables.users) for node in cluster.advance(100).nodes.values()} == {3}
 
@@ -82,9 +83,9 @@ def test_libraries_are_limited_on_every_path(node: VirtualNode) -> None:
     client.ask("FUNCTION DELETE a", "MULTI")
     for name in "ce":
         client.call(b"FUNCTION", b"LOAD", library(name, 4_000))
-    loaded, refused = client.call(b"EXEC")
-    assert (loaded, ABOVE in str(refused)) == (b"c", True)
-    assert [each.name for each in node.keyspace.tables.libraries] == [b"b", b"c"]
+    refused = client.call(b"EXEC")
+    assert (refused[:10], ABOVE in refused) == ("-EXECABORT", True)
+    assert [each.name for each in node.keyspace.tables.libraries] == [b"b"]
 
 
 def test_libraries_above_the_limit_work_and_can_be_reduced(node: VirtualNode) -> None:

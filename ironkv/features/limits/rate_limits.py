@@ -61,7 +61,7 @@ class Allowance(Enum):
     QUEUED = "queued"
     """Commands of restored transactions. They are charged afterwards, as there may be more than a burst."""
     SPARED = "spared"
-    """Logins and queued commands that are above the limit, but must not be refused (`spared_requests`)."""
+    """Requests that are above the limit, but must not be refused (`spared_requests`)."""
 
 
 class Rates(NamedTuple):
@@ -169,8 +169,7 @@ class RateLimits(Feature):
         admitted = requests[:allowed]
         for position, args in enumerate(requests[allowed:], allowed):
             if position in spared:
-                client.enter(self._pace)
-                admitted.append(args)
+                admitted.append(self._pace.defer_charge(client, args))
             else:
                 self.limited["user" if position < within else "address"] += 1
                 admitted.append(args if _is_always_admitted(args) else RejectedName.because(error, args))

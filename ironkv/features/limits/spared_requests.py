@@ -5,8 +5,9 @@ node would close the connection (`request_rules.refusals`). A library such as re
 whole pipeline again, and the INCR would take effect twice. So once a client has logged in, such requests run
 even above the limit. That includes all requests of a transaction with such a command.
 
-Most of them cost almost nothing. But AUTH can guess a password, and a transaction can hold any command. These
-two therefore wait at the gate `SparedPace` for tokens of a separate bucket.
+These requests are not free: each one is marked as unpaid, and waits at the gate `SparedPace` for a token of a
+separate bucket. `spared_among` can only predict which requests belong to a transaction, since a MULTI may yet
+fail. So the gate goes by the mark alone, and a wrong prediction delays a request instead of refusing it.
 """
 
 from __future__ import annotations
@@ -52,8 +53,12 @@ def spared_among(client: Client, requests: Sequence[Args]) -> set[int]:
     return spared
 
 
+class _UnpaidName(bytes):
+    """Command name of a spared request that has not got its token yet."""
+
+
 class SparedPace(Gate):
-    """Gate that delays the logins and the queued commands of a client that is above a rate limit."""
+    """Gate that delays each spared request until it has got a token."""
 
     survives_reset = True
     remembers = True
@@ -64,14 +69,19 @@ class SparedPace(Gate):
         self._take_token = take_token
         self._has_timer = False
 
+    def defer_charge(self, client: Client, args: Args) -> Args:
+        """Return a request to queue in place of `args`, which will be charged when its turn comes."""
+        client.enter(self)
+        return [_UnpaidName(args[0]), *args[1:]]
+
     def admit(self, client: Client, command: Command, args: Args) -> Verdict:
-        is_queued = client.state(TransactionQueue) is not None and not command.not_queued
-        is_login = command.name == "AUTH" or (command.name == "HELLO" and b"AUTH" in map(bytes.upper, args))
-        if (is_queued or is_login) and not self._take_token(client, sum(map(len, args))):
-            if not self._has_timer:
-                self._has_timer = True
-                self._clients.group.scheduler.call_later(RETRY_S, self._retry)
-            return None
+        if type(args[0]) is _UnpaidName:
+            if not self._take_token(client, sum(map(len, args))):
+                if not self._has_timer:
+                    self._has_timer = True
+                    self._clients.group.scheduler.call_later(RETRY_S, self._retry)
+                return None
+            args[0] = bytes(args[0])  # a request that waits for something else passes the gates again
         if not client.queued:
             client.leave(SparedPace)
         return command

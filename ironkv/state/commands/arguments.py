@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from ironkv.errors import CommandError, CommandSyntaxError, NotInteger
+from ironkv.errors import CommandError, CommandSyntaxError, LimitExceeded, NotInteger
 from ironkv.state.keyspace.keyspace import DATABASES
 
 INT64_MIN: Final = -(2**63)
@@ -96,13 +96,15 @@ def signed_count(text: bytes) -> int:
 
 
 def check_random_count(count: int) -> None:
-    """Raise CommandError if the negative count of SRANDMEMBER or a similar command is too large.
+    """Raise LimitExceeded if the negative count of SRANDMEMBER or a similar command is too large.
 
     A negative count allows repeated elements, so the size of the collection does not limit the reply. IronKV
     limits it to `RANDOM_MAX` elements. Redis has no such limit.
     """
     if count < -RANDOM_MAX:
-        raise CommandError("ERR value is out of range")
+        raise LimitExceeded(
+            f"ERR value is out of range: a negative count may ask for at most {RANDOM_MAX} elements"
+        )
 
 
 def database_index(text: bytes) -> int:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ironkv.errors import CommandError
+from ironkv.errors import LimitExceeded
 
 USERS_BYTES: Final = 4 << 20
 LIBRARIES_BYTES: Final = 8 << 20
@@ -27,11 +27,11 @@ ENTRY_BYTES: Final = 64
 
 
 def check_total(what: str, before: int, after: int, limit: int, remedy: str) -> None:
-    """Raise CommandError if a change would grow the total size of `what` beyond `limit` bytes.
+    """Raise LimitExceeded if a change would grow the total size of `what` beyond `limit` bytes.
 
     `before` and `after` are the totals without and with the change. A change that does not increase
     the total is always allowed, so that a total above the limit can be reduced. `what` and `remedy` go into
     the error message.
     """
     if after > max(before, limit):
-        raise CommandError(f"ERR {what} would take {after} bytes, above the limit of {limit}: {remedy}")
+        raise LimitExceeded(f"ERR {what} would take {after} bytes, above the limit of {limit}: {remedy}")

@@ -15,7 +15,14 @@ PLANTS = (
     Plant(
         "spared requests: passwords can be guessed at any rate",
         "features/limits/rate_limits.py",
-        "client.enter(self._pace)",
+        "self._pace.defer_charge(client, args)",
+        "args",
+        SPARED,
+    ),
+    Plant(
+        "spared requests: a request pays each time it passes the gate",
+        "features/limits/spared_requests.py",
+        "args[0] = bytes(args[0])",
         "pass",
         SPARED,
     ),

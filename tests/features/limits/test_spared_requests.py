@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from ironkv.features.limits import rate_limits
-from tests.node.virtual import Cluster, Maker
+from tests.node.virtual import Cluster, Maker, encode
 from tests.proxy.virtual import VirtualProxy
 
 LIMITED = f"-{rate_limits.LIMITED}"
@@ -117,3 +117,48 @@ def test_a_stranger_is_refused(cluster: Cluster) -> None:
     admin.ask(f"CONFIG SET limits.rate_limit_address_commands {RATE}")
     stranger = cluster.leader().client()
     assert stranger.ask(*["AUTH guess"] * (2 * RATE))[RATE:] == [LIMITED]
+
+
+@pytest.mark.parametrize("start", [["MULTI x"], ["AUTH bob pw", "MULTI"]], ids=["arity", "NOPERM"])
+@pytest.mark.parametrize("command", ["INCR a", "GET a", "PING", "SELECT 0"])
+def test_requests_behind_a_refused_multi_wait(
+    cluster: Cluster, client: Any, start: Any, command: str
+) -> None:
+    admin = cluster.leader().client()
+    admin.ask("ACL SETUSER bob on >pw ~* +@all -multi")
+    admin.ask(f"CONFIG SET limits.rate_limit_address_commands {RATE}")
+    cluster.advance(1_000)
+    requests = [*start, "SELECT 0", *[command] * (6 * RATE)]
+    client.send(*requests)
+    cluster.advance(100)
+    early = client.take()
+    assert sum(reply != LIMITED for reply in early) <= 3 * RATE
+    cluster.advance(6_000)
+    assert len(early + client.take()) == len(requests)
+
+
+def test_a_guess_inside_a_restore_waits(cluster: Cluster) -> None:
+    client = cluster.leader().client()
+    limit(cluster)
+    guess = [b"IRONKV", b"RESTORE", b"*3\r\n$4\r\nAUTH\r\n$3\r\nann\r\n$1\r\nx\r\n"]
+    replies = []
+    for _ in range(5 * RATE):
+        client.raw(encode(["MULTI", "x"]) + encode(["SELECT", "0"]) + encode(guess))
+        cluster.settle()
+        replies += client.take()
+    assert 0 < sum(str(reply).startswith("-WRONGPASS") for reply in replies) <= 2 * RATE
+
+
+def test_a_request_that_another_gate_answers_waits(cluster: Cluster) -> None:
+    client = cluster.leader().client()
+    limit(cluster)
+    assert len(client.ask("MULTI x", "SELECT 0", "SUBSCRIBE c", *["PING"] * (5 * RATE))) <= 2 * RATE
+
+
+def test_a_read_that_waits_for_a_round_is_charged_once(make_cluster: Maker) -> None:
+    cluster = make_cluster(reads="read_index").boot()
+    client = cluster.elect().client()
+    limit(cluster)
+    replies = client.ask("MULTI x", "SELECT 0", *["GET a"] * (3 * RATE - 2))
+    cluster.advance(1_200)
+    assert len(replies + client.take()) == 3 * RATE

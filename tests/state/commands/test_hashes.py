@@ -142,7 +142,7 @@ def test_random_fields_are_about_equally_likely(size: int) -> None:
 def test_hrandfield_rejects_excessive_counts() -> None:
     local = Local(now_ms=1)
     local.do("HSET h f v")
-    assert str(local.do("HRANDFIELD h -1000001")) == "ERR value is out of range"
+    assert str(local.do("HRANDFIELD h -1000001")).startswith("ERR value is out of range: ")
 
 
 def test_hscan_without_values_returns_only_fields() -> None:

@@ -217,7 +217,7 @@ def test_zrandmember_rejects_excessive_counts() -> None:
     local = Local(now_ms=1_000)
     local.do("ZADD a 1 x 2 y")
     assert len(local.do("ZRANDMEMBER a -100000")) == 100_000
-    assert str(local.do("ZRANDMEMBER a -9223372036854775807")) == "ERR value is out of range"
+    assert str(local.do("ZRANDMEMBER a -9223372036854775807")).startswith("ERR value is out of range: ")
 
 
 @pytest.mark.parametrize(("pairs", "encoding"), [(128, b"listpack"), (129, b"skiplist")])

@@ -124,7 +124,7 @@ class Layout(Struct, frozen=True, gc=False):
             raise CommandError("ERR could not create filter")
         layer = Layer.empty(0, capacity, error_rate)
         if layer.end > BYTES_MAX:
-            raise CommandError(
+            raise LimitExceeded(
                 f"ERR Insufficient memory to create filter: {_too_large(layer.end)}. "
                 "Choose a lower capacity or a higher error rate"
             )

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 
-from ironkv.errors import CommandError
+from ironkv.errors import CommandError, LimitExceeded
 from ironkv.modules.json.state.document import JsonDocument
 from ironkv.modules.json.state.editing import DOCUMENT_BYTES_MAX, NodeChange, edited
 from ironkv.modules.json.state.effort import Effort
@@ -131,7 +131,7 @@ def effort_of_write(db: Database, document: JsonDocument) -> Effort:
 def check_additions(size: int, locations: Sequence[Location], values: Sequence[bytes]) -> None:
     """Raise CommandError if a document of `size` bytes cannot take `values` at every location."""
     if size + len(locations) * sum(map(len, values)) > DOCUMENT_BYTES_MAX:
-        raise CommandError(f"ERR a JSON document may have at most {DOCUMENT_BYTES_MAX >> 20} MB")
+        raise LimitExceeded(f"ERR a JSON document may have at most {DOCUMENT_BYTES_MAX >> 20} MB")
     if enclosing := max(map(len, locations), default=0):
         for value in values:
             check_depth(value, enclosing)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache, wraps
 from typing import Any, Final, NamedTuple, TypeVar, TypeVarTuple, cast
 
-from ironkv.errors import CommandError
+from ironkv.errors import CommandError, LimitExceeded
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
@@ -80,7 +80,7 @@ def cached_by_text(parse: Callable[[*Given], T]) -> Callable[[*Given], T]:
 def script_of(text: bytes) -> Script:
     """Parse the text of a script. Raises CommandError."""
     if len(text) > SCRIPT_BYTES:
-        raise CommandError(f"ERR script has more than {SCRIPT_BYTES} bytes")
+        raise LimitExceeded(f"ERR script has more than {SCRIPT_BYTES} bytes")
     sha = hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
     if not text.startswith(b"#!"):
         return Script(sha, text, None)

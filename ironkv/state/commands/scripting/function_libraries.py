@@ -12,7 +12,7 @@ import re
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
-from ironkv.errors import CommandError
+from ironkv.errors import CommandError, LimitExceeded
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Members, Reply, Status
@@ -51,7 +51,7 @@ class Code(NamedTuple):
 def code_of(text: bytes) -> Code:
     """Parse the text of a library, which begins with `#!lua name=…`. Raises CommandError."""
     if len(text) > SCRIPT_BYTES:
-        raise CommandError(f"ERR library has more than {SCRIPT_BYTES} bytes")
+        raise LimitExceeded(f"ERR library has more than {SCRIPT_BYTES} bytes")
     if not text.startswith(b"#!"):
         raise CommandError("ERR Missing library metadata")
     line, end, rest = text.partition(b"\n")
