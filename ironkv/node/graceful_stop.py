@@ -19,6 +19,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from ironkv.server.connection import Connection
+from ironkv.system.hangup import is_delivering
 
 if TYPE_CHECKING:
     from ironkv.node.features import Features
@@ -127,6 +128,15 @@ async def _close_clients(server: Server, features: Features) -> None:
     for link in links:  # only now, or one slow application would stall the proxies
         link.pause_reading("stopping")
     await finish(lambda: not any(link.busy and not (link.blocked or link.lost) for link in links))
+    # The next leader may not have these replies (`request_rules.begun_replies`).
+    await finish(lambda: not any(map(_is_sending_replies, [*links, *features.forwarded])))
+
+
+def _is_sending_replies(connection: Connection) -> bool:
+    """Return whether replies are still on their way to a proxy or a follower."""
+    if connection.lost or connection.listens:
+        return False
+    return bool(connection.out) or (connection.is_listed and is_delivering(connection.transport))
 
 
 def _cancel_rest(server: Server) -> None:

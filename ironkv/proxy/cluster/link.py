@@ -222,6 +222,14 @@ class NodeLink(asyncio.Protocol):
         return self._splitter.buffered_bytes + self._transport.get_write_buffer_size()
 
     @property
+    def is_paused(self) -> bool:
+        return self._is_paused
+
+    @property
+    def is_amid_large_reply(self) -> bool:
+        return self._is_in_parts or self._splitter.buffered_bytes >= PRESSED_MAX
+
+    @property
     def is_aborted(self) -> bool:
         return self._owner is _NOBODY
 
