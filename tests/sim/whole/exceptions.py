@@ -48,7 +48,8 @@ def _was_caught_by_snapshot(error: Planted) -> bool:
     """Return whether a snapshot has caught this lack of memory. The node then needs no restart."""
     trace = error.__traceback__  # begins at the function that has caught the exception
     catcher = "" if trace is None else trace.tb_frame.f_code.co_qualname
-    return isinstance(error, MemoryError) and catcher in ("CaptureEncoder.step", "Capture._detach")
+    catchers = ("CaptureEncoder.step", "Capture._detach", "SnapshotStore.verify")
+    return isinstance(error, MemoryError) and catcher in catchers
 
 
 class Exceptions:
