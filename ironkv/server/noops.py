@@ -108,10 +108,10 @@ class Noops:
         does not confirm that this node has led in the present term.
         """
         group = self._group
-        client.waits_for = ROUND
         term = group.driver.core.hard.term
         since_s = group.leader_watch.now_s
         group.reads.add(partial(self._end_round, client, requests, answers, client.queued, term, since_s))
+        client.waits_for = ROUND
 
     def _end_round(
         self,

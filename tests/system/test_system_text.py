@@ -51,7 +51,11 @@ def test_process_is_recognized_under_any_name_and_time_zone(
         monkeypatch.setattr(process_info, "IS_LINUX", False)
     program = tmp_path / os.fsdecode(LATIN_1)
     program.symlink_to("/bin/cat")
-    with subprocess.Popen(["cat"], executable=program, stdin=subprocess.PIPE) as child:
+    with subprocess.Popen(
+        ["cat"], executable=program, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as child:
+        os.write(child.stdin.fileno(), b"x")
+        assert child.stdout.read(1) == b"x"  # until the program runs, its command line may be empty
         monkeypatch.setenv("TZ", "AAA-9")
         process = processes.Process.seen(child.pid)
         monkeypatch.setenv("TZ", "BBB+5")
