@@ -1,4 +1,4 @@
-"""Nobody is sent a recent message from before it was allowed to subscribe."""
+"""A resumed subscriber gets no message from before its user was allowed to subscribe."""
 
 from __future__ import annotations
 
