@@ -12,6 +12,7 @@ from typing import Final
 
 from ironkv.features.acl.authorization import Authorizer, Guard
 from ironkv.features.acl.commands import AclCommands
+from ironkv.features.acl.edited_users import AwaitingRestoredUsers, EditedUsers
 from ironkv.features.acl.first_users import AwaitingUsers, FirstUsers
 from ironkv.features.acl.protected_mode import ProtectedMode
 from ironkv.features.admin.client_list import ClientList
@@ -105,6 +106,7 @@ GATES: Final = (
     AllPaused,  # waits
     PausedForLevel,  # waits
     AwaitingUsers,  # waits
+    AwaitingRestoredUsers,  # waits, then TRYAGAIN
     PublisherThrottle,  # waits
     PausedForSuccessor,  # waits; before the queue, which would refuse a command with MISCONF
     PausedForExpiredKeys,  # waits; before the queue, which would refuse a command with OOM
@@ -160,12 +162,13 @@ class Features:
         self.notifications = Notifications(server, pubsub)
         self.announcements = Announcements(server, pubsub)
         self.tracking = Tracking(server)
-        self.authorizer = authorizer = Authorizer(server)
+        self.authorizer = authorizer = Authorizer(server, self.lineage.restore_id)
         self.subscription_links = SubscriptionLinkCommands(
             server, pubsub, self.notifications, self.lineage, authorizer
         )
         self.acl = AclCommands(server, authorizer.accounts)
-        self.first_users = FirstUsers(server, authorizer.accounts)
+        self.edited_users = EditedUsers(server, authorizer.accounts)
+        self.first_users = FirstUsers(server, authorizer.accounts, self.edited_users)
         self.protected_mode = ProtectedMode(server, authorizer)
         self.scripts = scripts = Scripts(server, authorizer, pubsub, self.monitors)
         self.transactions = transactions = Transactions(server, authorizer, scripts)

@@ -12,6 +12,9 @@ after a restore as it was in the source. Instead, `ironkv restore` and `ironkv r
 If a node later loses its Raft log and starts empty, the file no longer describes its data. So the file also
 has the directory's *incarnation*, a random ID that changes with such a loss, and is ignored once the
 incarnation differs.
+
+A restore also writes a random id into the file, by which the nodes know that they have to apply the users of
+their settings (`features.acl.edited_users`).
 """
 
 from __future__ import annotations
@@ -59,6 +62,7 @@ class Ancestry(msgspec.Struct, frozen=True):
 class _OriginsFile(msgspec.Struct):
     incarnation: int
     origins: tuple[Origin, ...]
+    restore_id: str = ""
 
 
 def shown_id(cluster_id: int) -> str:
@@ -68,10 +72,15 @@ def shown_id(cluster_id: int) -> str:
 
 def read_origins(directory: Path, incarnation: int) -> tuple[Origin, ...]:
     """Return the origins in a data directory; none if it has none, or if they cannot be read."""
+    return read_descent(directory, incarnation)[0]
+
+
+def read_descent(directory: Path, incarnation: int) -> tuple[tuple[Origin, ...], str]:
+    """Return the result of `read_origins`, and the id of the restore that has written the directory."""
     try:
         found = msgspec.json.decode((directory / FILE).read_bytes(), type=_OriginsFile)
     except FileNotFoundError:
-        return ()
+        return (), ""
     except (OSError, msgspec.MsgspecError) as error:
         log.warning(
             "%s cannot be read: %s. The file records which cluster this data came from, and an archive "
@@ -79,11 +88,13 @@ def read_origins(directory: Path, incarnation: int) -> tuple[Origin, ...]:
             directory / FILE,
             error,
         )
-        return ()
-    return found.origins if found.incarnation == incarnation else ()
+        return (), ""
+    return (found.origins, found.restore_id) if found.incarnation == incarnation else ((), "")
 
 
-def write_origins(directory: Path, incarnation: int, origins: tuple[Origin, ...]) -> None:
+def write_origins(
+    directory: Path, incarnation: int, origins: tuple[Origin, ...], restore_id: str = ""
+) -> None:
     """Write the origins of a data directory durably. Raises OSError."""
     with replacing(directory / FILE) as out:
-        out.write(msgspec.json.encode(_OriginsFile(incarnation, origins)) + b"\n")
+        out.write(msgspec.json.encode(_OriginsFile(incarnation, origins, restore_id)) + b"\n")

@@ -117,6 +117,13 @@ class NewUser(Operator):
         self.load = WriteLoad([lambda: self._connect_by_url(self.shop, "shop-url")], pattern=WRITES)
         self.load.start()
 
+    def edit_a_user(self) -> None:
+        self.shop.upgrade({"auth.users.app": f"{USERS['auth.users.app']} -strlen"})
+        with self._connect_by_url(self.shop, "shop-url-app") as client:
+            assert client.call("GET", "kept") == b"yes"
+            with pytest.raises(ErrorReply, match="NOPERM"):
+                client.call("STRLEN", "kept")
+
     def misspell_a_setting(self) -> None:
         shop = self.shop
         shop.helm("upgrade", {"settings.limits.maxclient": 500})
@@ -240,7 +247,8 @@ def main() -> None:
         began = time.monotonic()
         for step in (
             user.prepare, user.correct_image_and_anti_affinity, user.reinstall_with_backups_as_flux_does,
-            user.connect_with_the_url, user.misspell_a_setting, user.upgrade_while_a_pod_is_down,
+            user.connect_with_the_url, user.edit_a_user, user.misspell_a_setting,
+            user.upgrade_while_a_pod_is_down,
             user.roll_back_after_growth, user.replace_the_volume_of_a_founder,
             user.start_a_proxy_without_the_only_founder,
             user.migrate_from_redis, user.run_the_sidecar_of_the_guide,

@@ -273,6 +273,7 @@ def _record(cluster: Cluster, scratch: Path, target: Path) -> Expected:
 
 def record(scratch: Path, target: Path) -> None:
     settings: dict[str, Any] = {"cluster": {"name": CLUSTER_NAME}, "raft": {"election_timeout_ms": 3_000}}
+    settings["server"] = {"users": "configured on >secret ~* +@read"}
     with Cluster(settings=settings) as cluster:
         expected = _record(cluster, scratch, target)
     (target / "expected.json").write_bytes(msgspec.json.encode(expected))

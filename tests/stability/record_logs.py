@@ -176,6 +176,10 @@ def record_imported(version: Version, scratch: Path, target: Path) -> None:
     for node in cluster.nodes:
         node.command = (sys.executable, "-c", WITH_SHORT_SESSIONS)
     with cluster:
+        cluster.write("SET", "before", "the edit of the users")
+        cluster.stop()
+        (scratch / "users").write_text("user default on nopass ~* &* +@all\nuser bob on >secret ~* +@read\n")
+        cluster.start()
         with cluster.connect_to_leader() as client:
             send(client, INDEX + LATER_WRITES + "IRONKV SESSION-OPEN")
         time.sleep(4)  # the leader closes that session

@@ -57,13 +57,13 @@ auth:
   existingSecret: ""
   # Values for the Secret that the chart creates. Default: random values. To rotate one, upgrade with the new value. The
   # pods then restart, and accept the old value as well. A password that was set with ACL SETUSER default or
-  # CONFIG SET requirepass overrides `password`, which must then be kept equal to it (docs/guides/kubernetes.md).
+  # CONFIG SET requirepass overrides `password` until the next rotation (docs/guides/kubernetes.md).
   password: ""
   clusterSecret: ""
   httpToken: ""
   # Set this to complete a rotation. It removes the old values, once all clients have the new ones (docs/guides/kubernetes.md).
   dropPrevious: false
-  # The initial ACL users besides `default`, each with its rules. The password of the user `shop` is under the key
+  # The ACL users besides `default`, each with its rules. The password of the user `shop` is under the key
   # `password-shop` of the Secret, and is random unless you use existingSecret (docs/guides/kubernetes.md).
   #   users:
   #     shop: "~* &* +@all -@admin"

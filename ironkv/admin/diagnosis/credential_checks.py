@@ -101,9 +101,7 @@ def _rotation(there: Sequence[NodeStatus]) -> Iterator[Finding]:
 def _outdated_settings(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     """Report the ACL users whose definition in the nodes' settings differs from that in the cluster.
 
-    The settings only provide the initial users, so a later edit there has no effect, which may surprise the
-    operator. The finding is only advice, and not a warning, because every ACL SETUSER causes such a
-    difference, too.
+    The finding is only advice, and not a warning, because every ACL SETUSER causes such a difference.
     """
     differing = {node.id: names for node in there if (names := node.info.get("users_differing_from_file"))}
     if differing:
@@ -111,13 +109,26 @@ def _outdated_settings(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         yield advice(
             "users",
             f"the settings of {', '.join(differing)} have other passwords or rules than the cluster for "
-            f"these users: {', '.join(users)}. That is normal after ACL SETUSER. The settings only provide "
-            "the initial users, and the cluster's users are in effect",
+            f"these users: {', '.join(users)}. That is normal after ACL SETUSER, and the cluster's users "
+            "are in effect. A restore would apply those of the settings",
         )
 
 
 def _unstored_users(there: Sequence[NodeStatus]) -> Iterator[Finding]:
     for node in there:
+        if node.info.get("users_not_adopted") == "restore":
+            yield warning(
+                "users",
+                f"{node.id}: the restored cluster has not adopted the users of the settings, and refuses "
+                "changes of users. Start all nodes with the same users, and without "
+                "cluster.hold_feature_level",
+            )
+        elif "users_not_adopted" in node.info:
+            yield warning(
+                "users",
+                f"{node.id}: its settings have other users than those that the cluster last took from most "
+                "nodes, and have no effect. Restart all nodes with the same users, or send ACL SAVE to all",
+            )
         # A node that has started empty does not know yet whether the cluster has users.
         if "users_only_in_file" in node.info and not (node.loading or node.is_recovering):
             yield warning(

@@ -172,6 +172,7 @@ def lay_out(
     manifest: Manifest,
     report: Report,
     origins: tuple[Origin, ...] = (),
+    restore_id: str = "",
 ) -> None:
     """Create each node's directory from a copy of the snapshot in the LMDB environment `source`.
 
@@ -194,8 +195,8 @@ def lay_out(
             verify_parts(path, manifest.index, manifest.digest, report)
         for name, path in nodes.items():
             incarnation = secrets.randbits(62)
-            if origins:
-                write_origins(path, incarnation, origins)
+            if origins or restore_id:
+                write_origins(path, incarnation, origins, restore_id)
             write_identity(path, name, cluster, members, incarnation)
     except (IronKVError, OSError, lmdb.Error):
         for path in begun:

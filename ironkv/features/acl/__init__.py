@@ -10,6 +10,7 @@ Read the files in this order:
     protected_mode  rejects remote clients while there is no password
     acl_file        parses the users in a node's settings
     first_users     replicates those users when a new cluster starts
+    edited_users    adopts an edit of those users, and applies them after a restore
     stale_logins    closes connections that a lagging node has accepted with a revoked password
     stale_denials   keeps a lagging node from rejecting a new password or permission
 """

@@ -128,13 +128,13 @@ class _FailureLogged(State):
 class Authorizer(Feature, Observer):
     """Logs clients in, and keeps each client's guard up to date when users change."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, restore_id: str) -> None:
         super().__init__(server)
         self.accounts = Accounts(
-            self.keyspace, lambda: self.settings.server.passwords, read_users(self.settings)
+            self.keyspace, lambda: self.settings.server.passwords, read_users(self.settings), restore_id
         )
         self.stale_logins = StaleLogins(server, self.accounts)
-        self.keyspace.observers.add(self, tables=[Tables.users])
+        self.keyspace.observers.add(self, tables=[Tables.users, Tables.settings_users])
         self._is_loading = self.group.loading
         self.stale_denials = StaleDenials(server)
         self.users_changed: Event[[set[bytes]]] = Event()
@@ -257,6 +257,8 @@ class Authorizer(Feature, Observer):
         Besides the clients of the changed users, this checks all clients that receive pushed messages, such
         as subscribers. They may have subscribed while they were logged in as another user.
         """
+        if table is Tables.settings_users and not self.accounts.is_outdated:
+            return  # after a snapshot, a second comparison would hide the result of the first
         changed = self.stale_logins.on_change()
         self.users_changed(changed)
         self._check_clients(

@@ -2,8 +2,8 @@
 
 "The file" here means either an ACL file or the `user` lines in the settings. Until the leader's log entry is
 applied, each node checks its clients against its own file (`Accounts.defined`), so the file's restrictions
-hold from the first request on. Afterwards only the replicated users count, and a file that differs is merely
-reported.
+hold from the first request on. Afterwards only the replicated users count, and an edit of the file needs a
+majority of the voters (`edited_users`).
 
 The table of users never becomes empty again, because ACL DELUSER leaves the default user in it. So no later
 leader replicates its file, and a deleted user cannot come back that way. See docs/decisions/0016-users.md.
@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ironkv.errors import CommandError
+from ironkv.features.acl.edited_users import NAMES_SHOWN, EditedUsers
 from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
@@ -38,15 +39,14 @@ from ironkv.storage.directory import replacing
 
 log = logging.getLogger(__name__)
 
-NAMES_SHOWN: Final = 10
 NO_FILE: Final = (
     "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL "
     "SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in "
     "order to store users in the Redis configuration."
 )
 NOT_LOADED: Final = (
-    "ERR ACL LOAD is not supported, because the ACL file only provides the initial users of a cluster. "
-    "Change users with ACL SETUSER and ACL DELUSER"
+    "ERR ACL LOAD is not supported, because the users belong to the whole cluster. Edit the ACL file of each "
+    "node and restart the nodes, or use ACL SETUSER and ACL DELUSER"
 )
 
 
@@ -67,11 +67,12 @@ class AwaitingUsers(Gate):
 class FirstUsers(Feature, Observer):
     """Replicates the users in this node's settings, reports later differences, and serves ACL SAVE."""
 
-    def __init__(self, server: Server, accounts: Accounts) -> None:
+    def __init__(self, server: Server, accounts: Accounts, edits: EditedUsers) -> None:
         super().__init__(server)
         self._of_file = dict(accounts.of_file)
         """Users that the file holds, as far as this node knows. ACL SAVE changes them."""
         self._accounts = accounts
+        self._edits = edits
         self._gate = AwaitingUsers()
         self._entry = ReplyReceiver()
         self._differing: list[str] = []
@@ -125,7 +126,7 @@ class FirstUsers(Feature, Observer):
         if differing and not self._differing:
             log.info(
                 "these users in the settings differ from those of the cluster, and the cluster's definitions "
-                "are used: %s. Change users with ACL SETUSER",
+                "are used: %s. An edit of the settings takes effect once most nodes have started with it",
                 ", ".join(differing[:NAMES_SHOWN]),
             )
         self._differing = differing
@@ -168,6 +169,7 @@ class FirstUsers(Feature, Observer):
         except OSError as error:
             raise CommandError(f"ERR There was an error trying to save the ACLs: {error.strerror}") from None
         self._of_file = users
+        self._edits.note_saved(users)
         self._compare()
         return OK
 

@@ -120,6 +120,7 @@ class StaleLogins(Observer):
 
     def on_change(self) -> set[bytes]:
         """Record a change of the users. Return the names of those that are new, different or deleted."""
+        self._accounts.refresh()
         defined = self._accounts.defined
         if defined is self._defined and isinstance(defined, Users):
             names = defined.take_changed()

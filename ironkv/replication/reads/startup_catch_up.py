@@ -14,7 +14,7 @@ from ironkv.raft.messages import BATCH
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
 from ironkv.replication.reads.freshness_checks import FreshnessChecks
-from ironkv.state.commands.scripting.effects import EFFECTS, FIRST_USERS
+from ironkv.state.commands.scripting.effects import EFFECTS, FIRST_USERS, SETTINGS_USERS
 from ironkv.state.commands.transactions import EXEC
 from ironkv.state.machine import entry_codec
 from ironkv.state.tables.users import DEFAULT_NAME
@@ -95,5 +95,9 @@ def _changes_default_user(item: entry_codec.Item) -> bool:
     if item[0] == EXEC:
         return any(map(_changes_default_user, item[2]))
     if item[0] == EFFECTS:
-        return any(type(effect) is list and effect[0] == FIRST_USERS for effect in item[1])
+        return any(map(_changes_default_user, item[1]))
+    if item[0] == FIRST_USERS:
+        return True
+    if item[0] == SETTINGS_USERS:
+        return any(change[0] == DEFAULT_NAME for change in item[2])
     return item[0] == b"ACL" and item[2:3] == [DEFAULT_NAME]

@@ -27,6 +27,7 @@ from ironkv.state.tables.master_name import MasterNameTable
 from ironkv.state.tables.refused_scripts import RefusedScriptsTable
 from ironkv.state.tables.scripts import ScriptsTable
 from ironkv.state.tables.sessions import SessionsTable
+from ironkv.state.tables.settings_users import SettingsUsersTable
 from ironkv.state.tables.table import Table, TableFields
 from ironkv.state.tables.users import UsersTable
 from ironkv.state.tables.views import Recording, SlotOwnership, Upstream
@@ -47,6 +48,7 @@ class Tables:
     sessions = SessionsTable(8)
     master_name = MasterNameTable(11)
     keyspace_events = KeyspaceEventsTable(13)
+    settings_users = SettingsUsersTable(16)
 
     slot_ownership: SlotOwnership | None = None
     upstream: Upstream | None = None

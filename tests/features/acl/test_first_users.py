@@ -71,15 +71,16 @@ def test_then_the_log_decides(make_cluster: Maker, aclfile: Path, caplog: pytest
     caplog.set_level("INFO")
     cluster = make_cluster(1).boot()
     assert b"users_" not in as_app(cluster.elect(), "INFO health")[0]
+    assert as_app(cluster.leader(), "ACL SETUSER late on nopass") == [b"OK"]
     cluster.crash("node1")
-    aclfile.write_text(USERS + "user late on nopass\n")
     leader = cluster.boot().elect()
     users, info, refused = as_app(leader, "ACL USERS", "INFO health", "ACL LOAD")
-    assert users == [b"app", b"default"]
+    assert users == [b"app", b"default", b"late"]
     assert b"users_differing_from_file:late" in info
-    assert "only provides the initial users" in str(refused)
+    assert "the users belong to the whole cluster" in str(refused)
     assert "differ from those of the cluster, and the cluster's definitions are used: late" in caplog.text
-    assert b"users_" not in as_app(leader, "ACL SAVE", "INFO health")[1]
+    assert as_app(leader, "ACL SAVE") == [b"OK"]
+    assert b"users_" not in as_app(leader, "INFO health")[0]
     assert read_users(leader.server.settings) == leader.keyspace.tables.users
 
 

@@ -129,10 +129,11 @@ class Checks:
             if index % RECOUNTED_EVERY == 0:
                 check_size(process.group.keyspace)
             self._keeps_bounds(process, receipts)
-            if self.cluster.has_first_users and (users := process.group.keyspace.tables.users):
+            if self.cluster.user_edits is not None and (users := process.group.keyspace.tables.users):
                 must(
                     FIRST_USER in users, f"entry {index} has changed a user before the first ones were logged"
                 )
+                self.cluster.user_edits.check_adopted(users[FIRST_USER])
             is_sound = self.cluster.planted or not process.state_machine.failed_effects
             must(is_sound, f"an effect of entry {index} fails on {computer.name}, whose state is right")
             self.has_withheld |= process.state_machine.suspect_index > 0

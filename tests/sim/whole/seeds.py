@@ -85,3 +85,5 @@ WITHOUT_FAILING_TIMERS: Final = frozenset(FAILED[: FAILED.index(60289) + 1])
 """Seeds that failed before timers raised exceptions, and before a full node could have slow disks."""
 WITHOUT_FAILING_PROXY: Final = frozenset(FAILED[: FAILED.index(509) + 1])
 """Seeds that failed before the timers of the proxy raised exceptions."""
+WITHOUT_USER_EDITS: Final = frozenset(FAILED[: FAILED.index(93148) + 1])
+"""Seeds that failed before the users in the settings were edited."""

@@ -29,7 +29,7 @@ which the nodes accept as well. The result is kept in .Values, so that all templ
       {{- $_ := set $data $key (or $value (include "ironkv.randomSecret" $)) -}}
       {{- with $previous }}{{ $_ := set $data (print "previous-" $key) . }}{{ end -}}
     {{- end -}}
-    {{- /* The password of a user stays if auth.users loses that user, because the cluster and the old pods still have it. */ -}}
+    {{- /* The password of a user stays if auth.users loses that user, because the old pods still need it. */ -}}
     {{- range $key, $value := $there -}}
       {{- if hasPrefix "password-" $key }}{{ $_ := set $data $key $value }}{{ end -}}
     {{- end -}}

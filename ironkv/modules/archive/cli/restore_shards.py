@@ -23,7 +23,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
@@ -38,6 +38,7 @@ from ironkv.modules.archive.cli.restore_steps import (
     NewShard,
     ReplaySection,
     end_migration,
+    print_kept_users,
     replay,
     section_of_directory,
     sections_of_archive,
@@ -462,7 +463,7 @@ def _second_pass(
     into: Mapping[str, dict[str, Path]],
     report: Report,
     options: argparse.Namespace,
-) -> list[dict[str, object]]:
+) -> list[dict[str, Any]]:
     """Make the directories of all shards, or of none."""
     shared = found[next(iter(names))].shared
     began_ms = time.time_ns() // 1_000_000
@@ -487,13 +488,15 @@ def _second_pass(
         )
         for old, shard in shards.items()
     ]
+    written = write_shards(plans, report)
     return [
         {
             "name": shard.name, "old_name": old, "slots": format_ranges(shard.slots), "index": manifest.index,
             "time": shown_time(found[old].time_ms), "keys": manifest.keys, "source": found[old].log.where,
             "directories": {node: str(path) for node, path in into[old].items()},
+            "kept_users": written[0].users,  # the first shard decides about the users of all
         }
-        for (old, shard), (manifest, _) in zip(shards.items(), write_shards(plans, report), strict=True)
+        for (old, shard), (manifest, _, _) in zip(shards.items(), written, strict=True)
     ]  # fmt: skip
 
 
@@ -528,7 +531,7 @@ def _store(keyspace: Keyspace, records: list[parts.Record]) -> None:
     keyspace.applying = False
 
 
-def _print(options: argparse.Namespace, results: list[dict[str, object]]) -> None:
+def _print(options: argparse.Namespace, results: list[dict[str, Any]]) -> None:
     if options.json:
         output.as_json({"shards": results})
         return
@@ -538,6 +541,7 @@ def _print(options: argparse.Namespace, results: list[dict[str, object]]) -> Non
             rows, *(str(each[name]) for name in ("name", "old_name", "slots", "keys", "index", "time"))
         )
     output.report(rows)
+    print_kept_users(results[0]["kept_users"])
     line(
         f"{counted(len(results), 'shard')}. To start the nodes, put each directory in the place of its "
         "node's data directory, and set cluster.name in their settings."

@@ -8,6 +8,7 @@ A *section* (`ReplaySection`) is a starting state, such as a backup, plus the Ra
 
 from __future__ import annotations
 
+import secrets
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, nullcontext
@@ -31,13 +32,16 @@ from ironkv.cli.offline.create import (
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report
 from ironkv.modules.archive.store import backup_file
-from ironkv.modules.archive.store.backup_file import Header, Reader, sharding_of
+from ironkv.modules.archive.store.backup_file import Header, Reader, sharding_of, table_of
 from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog, Point, Snapshot
 from ironkv.modules.archive.store.objects import Archive, end_of, stamp_of
 from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.raft.messages import Entry
+from ironkv.resp.quoting import decode_text
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.state.tables.registry import Tables
+from ironkv.state.tables.users import DEFAULT_NAME
 from ironkv.storage.origins import Ancestry, shown_id
 from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore
 from ironkv.system.cgroups import replay_cache_bytes
@@ -286,6 +290,8 @@ class WrittenShard(NamedTuple):
 
     manifest: Manifest
     sharding: Sharding | None
+    users: list[str]
+    """Names of the users, other than `default`, that are not known to come from the settings."""
 
 
 def write_shards(shards: Sequence[NewShard], report: Report) -> list[WrittenShard]:
@@ -294,19 +300,20 @@ def write_shards(shards: Sequence[NewShard], report: Report) -> list[WrittenShar
     Only one shard is in memory at a time.
     """
     written = []
+    restore_id = secrets.token_hex(8)
     with ExitStack() as undo:
         for shard in shards:
             with scratch_in(shard.nodes) as scratch:
                 snapshots = scratch / "snapshots"
                 manifest = _make_snapshot(shard.make_state or shard.source, snapshots, report)
-                sharding = _sharding_in(snapshots, manifest)
-                shard.check(sharding)
-                members = founders(shard.nodes, sharding, joinable=shard.joinable)
+                contents = _contents_of(snapshots, manifest)
+                shard.check(contents.sharding)
+                members = founders(shard.nodes, contents.sharding, joinable=shard.joinable)
                 origins = origins_after(shard.source.ancestry(), manifest)
-                lay_out(shard.nodes, shard.name, members, snapshots, manifest, report, origins)
+                lay_out(shard.nodes, shard.name, members, snapshots, manifest, report, origins, restore_id)
             for path in shard.nodes.values():
                 undo.callback(remove_parts, path)
-            written.append(WrittenShard(manifest, sharding))
+            written.append(contents)
         undo.pop_all()
     return written
 
@@ -339,10 +346,20 @@ def _unpack(reader: Reader, path: Path, report: Report) -> Manifest:
         snapshots.close()
 
 
-def _sharding_in(path: Path, manifest: Manifest) -> Sharding | None:
-    """Return the sharding state of the snapshot in `path`, or None, without loading its keys."""
-    snapshots = SnapshotStore(path, readonly=True)
-    try:
-        return sharding_of(path, snapshots.records(EXTRAS, manifest.index))
-    finally:
-        snapshots.close()
+def _contents_of(path: Path, manifest: Manifest) -> WrittenShard:
+    """Describe the snapshot in `path`, without loading its keys."""
+    with closing(SnapshotStore(path, readonly=True)) as snapshots:
+        extras = snapshots.records(EXTRAS, manifest.index)
+    of_settings = {user.name for user in table_of(Tables.settings_users, path, extras).users or ()}
+    others = table_of(Tables.users, path, extras).keys() - of_settings - {DEFAULT_NAME}
+    return WrittenShard(manifest, sharding_of(path, extras), sorted(map(decode_text, others)))
+
+
+def print_kept_users(names: Sequence[str]) -> None:
+    """Tell the operator of the users whose old passwords a restore may bring back."""
+    if names:
+        output.line(
+            "These users keep the passwords and rights that they had at the time of the restored data, "
+            f"unless the nodes' settings define them: {', '.join(names)}. Repeat any later ACL SETUSER or "
+            "ACL DELUSER."
+        )

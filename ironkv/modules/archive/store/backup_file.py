@@ -22,7 +22,7 @@ from hashlib import sha256
 from itertools import chain, groupby
 from pathlib import Path
 from struct import Struct
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 import msgspec
 from isal.isal_zlib import crc32
@@ -35,6 +35,7 @@ from ironkv.message_pack import UnpackError, pack, unpack
 from ironkv.modules.shards.state.sharding import SHARDING, Sharding
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import GROUPS, KeyLoader, SlotLoader, table_in
+from ironkv.state.tables.table import Table
 from ironkv.storage.advice import naming_file
 from ironkv.storage.origins import Ancestry
 from ironkv.storage.snapshots.store import (
@@ -52,6 +53,7 @@ from ironkv.storage.snapshots.store import (
 if TYPE_CHECKING:
     from _typeshed import SupportsRead, SupportsWrite
 
+T = TypeVar("T")
 Report: TypeAlias = Callable[[str, float | None], None]
 """Receiver of progress, as in `cli.output`."""
 MAGIC: Final = b"IRONKV BACKUP 1\n"
@@ -244,9 +246,14 @@ def _is_extra(record: Record) -> bool:
 
 def sharding_of(path: Path, extras: list[Record]) -> Sharding | None:
     """Return a snapshot's sharding state, or None. `extras` has the snapshot's records that hold no keys."""
+    return table_of(SHARDING, path, extras)
+
+
+def table_of(table: Table[T], path: Path, extras: list[Record]) -> T:
+    """Return one table of a snapshot. `extras` has the snapshot's records that hold no keys."""
     image = b"".join(part for record in extras for part in open_record(path, *record)[1::2])
     with naming_file(path):
-        return table_in(SHARDING, image)
+        return table_in(table, image)
 
 
 def read_sharding(reader: Reader) -> Sharding | None:

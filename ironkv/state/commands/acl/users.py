@@ -3,7 +3,8 @@
 Users are part of the replicated state (`Tables.users`), but a node's own configuration provides two
 fallbacks. While the default user has no password, as in a new cluster, the node requires the password from
 its `requirepass` setting, if there is one. And while the replicated state has no users at all, the node uses
-the users from its ACL file.
+the users from its ACL file. After a restore, it applies that file to the users of the backup, until the
+cluster has done so.
 """
 
 from __future__ import annotations
@@ -15,7 +16,9 @@ from typing import Final
 
 from ironkv.state.commands.acl.permissions import Reason
 from ironkv.state.commands.acl.rules import hashed
+from ironkv.state.commands.acl.user_edits import adopt, is_new_restore
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.tables.settings_users import SettingsUsers
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
 
 SAME_WITHIN_MS: Final = 60_000
@@ -79,12 +82,21 @@ class Accounts:
     """Users as this node sees them."""
 
     def __init__(
-        self, keyspace: Keyspace, configured: Callable[[], tuple[str, ...]], of_file: Mapping[bytes, User]
+        self,
+        keyspace: Keyspace,
+        configured: Callable[[], tuple[str, ...]],
+        of_file: Mapping[bytes, User],
+        restore_id: str = "",
     ) -> None:
         """Create the view. `configured` returns the passwords in the settings, newest first."""
         self._keyspace = keyspace
         self.of_file = of_file
         """Users of the node's ACL file or `user` lines at its start, with the default user; or none."""
+        users = tuple(of_file[name] for name in sorted(of_file))
+        self.of_settings = SettingsUsers(users, tuple(dict.fromkeys(map(_hash, configured()))), restore_id)
+        """What this node's settings say about users, as of its start or its last ACL SAVE."""
+        self._restored: Mapping[bytes, User] | None = None
+        """The users of the state with `of_settings` applied, while `is_restore_pending`."""
         self._configured = configured
         self.log = AclLog()
         self._plain_password = ""
@@ -104,7 +116,27 @@ class Accounts:
     @property
     def defined(self) -> Mapping[bytes, User]:
         """The users of the state, or those of the file while the state has none."""
-        return self._keyspace.tables.users or self.of_file
+        return self._restored or self._keyspace.tables.users or self.of_file
+
+    @property
+    def is_restore_pending(self) -> bool:
+        """Whether the state still has a backup's users. Other shards than the first get theirs from that."""
+        if not is_new_restore(self._keyspace.tables.settings_users, self.of_settings):
+            return False
+        sharding = self._keyspace.slot_ownership
+        return sharding is None or sharding.is_first
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the cluster has adopted a restore since the last `refresh`."""
+        return self._restored is not None and not self.is_restore_pending
+
+    def refresh(self) -> None:
+        """Bring `defined` up to date after a change of the users, or of the adopted settings."""
+        tables = self._keyspace.tables
+        self._restored = None
+        if self.is_restore_pending:
+            self._restored, _ = adopt(tables.users, tables.settings_users, self.of_settings)
 
     def user(self, name: bytes) -> User | None:
         """Return a user according to the entries that this node has applied, or None."""

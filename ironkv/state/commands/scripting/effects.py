@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from ironkv.errors import LOCAL_FAILURES, FatalError
@@ -23,9 +24,10 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.table import Handler, command_named, logged_handler
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.feature_level import check_replayed
+from ironkv.state.tables.feature_level import EDITED_USERS, check_replayed
 from ironkv.state.tables.libraries import Library
 from ironkv.state.tables.registry import Tables
+from ironkv.state.tables.settings_users import UNKNOWN_USERS, SettingsUsers
 from ironkv.state.tables.users import User, Users
 
 log = logging.getLogger(__name__)
@@ -37,6 +39,7 @@ SCRIPT: Final = b"SCRIPT-TEXT"
 LIBRARIES: Final = b"LIBRARIES"
 FEATURE_LEVEL: Final = b"FEATURE-LEVEL"
 FIRST_USERS: Final = b"FIRST-USERS"
+SETTINGS_USERS: Final = b"SETTINGS-USERS"
 EVICT: Final = b"EVICT"
 EVICT_VOLATILE: Final = b"EVICT-VOLATILE"
 MESSAGE: Final = b"MESSAGE"
@@ -110,6 +113,12 @@ def as_redis_commands(items: list[Any]) -> Iterator[Any]:
         elif each[0] == FIRST_USERS:
             for user in map(User.from_plain, each[1]):
                 yield [b"ACL", b"SETUSER", user.name, b"reset", *user.words()]
+        elif each[0] == SETTINGS_USERS:
+            for name, _, plain in each[2]:
+                if plain is None:
+                    yield [b"ACL", b"DELUSER", name]
+                else:
+                    yield [b"ACL", b"SETUSER", name, b"reset", *User.from_plain(plain).words()]
         elif each[0] in EVICTIONS:
             yield [b"DEL", *each[1:]]
         elif each[0] == MESSAGE:
@@ -154,6 +163,8 @@ def _raise_feature_level(db: Database, item: list[Any], now_ms: int) -> Reply:
     # A leader that has not applied the log yet may log a lower level than the cluster already has.
     level = max(db.keyspace.feature_level, item[1])
     check_replayed(level)
+    if db.keyspace.feature_level < EDITED_USERS <= level and db.keyspace.tables.users:
+        db.keyspace.tables.settings_users = UNKNOWN_USERS
     db.keyspace.feature_level = level
     return OK
 
@@ -163,6 +174,30 @@ def _create_first_users(db: Database, item: list[Any], now_ms: int) -> Reply:
     tables = db.keyspace.tables
     if not tables.users:
         tables.users = Users(map(User.from_plain, item[1]))
+        if db.keyspace.feature_level >= EDITED_USERS:
+            users = tuple(tables.users[name] for name in sorted(tables.users))
+            tables.settings_users = replace(tables.settings_users, users=users)
+    return OK
+
+
+def _adopt_settings_users(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [SETTINGS-USERS, the settings to remember, [[name, `User.image` or None, new user or None], …]].
+
+    The leader has worked out the changes from the users with these images (`features.acl.edited_users`). If a
+    command has changed one of those users since, nothing happens, and the leader tries again.
+    """
+    _, adopted, changes = item
+    tables = db.keyspace.tables
+    if any((tables.users[name].image if name in tables.users else None) != old for name, old, _ in changes):
+        return OK
+    if changes:
+        with tables.changing(Tables.users) as users:
+            for name, _, plain in changes:
+                if plain is None:
+                    del users[name]
+                else:
+                    users[name] = User.from_plain(plain)
+    tables.settings_users = SettingsUsers.from_plain(adopted)
     return OK
 
 
@@ -222,6 +257,7 @@ HANDLERS: Final[dict[bytes, Handler]] = {
     LIBRARIES: _add_libraries,
     FEATURE_LEVEL: _raise_feature_level,
     FIRST_USERS: _create_first_users,
+    SETTINGS_USERS: _adopt_settings_users,
     EVICT: _evict,
     EVICT_VOLATILE: _evict_volatile,
     MESSAGE: _deliver,

@@ -1,0 +1,212 @@
+"""Edited users: the cluster adopts the users of the settings once a majority of the voters has the same ones.
+
+The cluster remembers the users that it last took from the settings (`Tables.settings_users`). A node whose
+settings have others sends them to the leader, as a *vote*. With a majority of equal votes, the leader works
+out the changes (`user_edits`) and logs them. So an edit takes effect during a rolling restart, whichever node
+leads, and one node with old settings undoes nothing.
+
+A restore is adopted in the same way. Until then, each node already checks its clients against its own
+settings (`Accounts.defined`), so that a password of the backup does not work even for a moment.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from dataclasses import replace
+from math import inf
+from typing import Any, Final
+
+from ironkv.errors import CommandError
+from ironkv.raft.voters import majority
+from ironkv.replication.peers.channel import PeerMessage
+from ironkv.replication.writes.batch import ReplyReceiver
+from ironkv.resp.quoting import decode_text
+from ironkv.server.admission import Need
+from ironkv.server.client import Client
+from ironkv.server.feature import Feature, reports
+from ironkv.server.server import Fields, Server
+from ironkv.server.states import Gate, Verdict
+from ironkv.state.commands.acl.user_edits import adopt, is_adopted
+from ironkv.state.commands.acl.users import Accounts
+from ironkv.state.commands.scripting.effects import SETTINGS_USERS
+from ironkv.state.commands.table import Args, Command
+from ironkv.state.keyspace.observers import Observer
+from ironkv.state.machine.items import Effects
+from ironkv.state.tables.feature_level import EDITED_USERS
+from ironkv.state.tables.registry import Tables
+from ironkv.state.tables.settings_users import SettingsUsers
+from ironkv.state.tables.table import Table
+from ironkv.state.tables.users import User
+
+log = logging.getLogger(__name__)
+
+POLL_S: Final = 0.1
+VOTE_EVERY_S: Final = 1.0
+"""Seconds after which a vote is repeated, because a broken connection drops it."""
+PATIENCE_S: Final = 5.0
+"""Seconds after an election for which a change of users waits for a restore's users, before it is refused."""
+NAMES_SHOWN: Final = 10
+RESTORE_PENDING: Final = (
+    "TRYAGAIN the restored cluster has not adopted the users of its settings yet. Start all nodes with the "
+    "same users and requirepass, and without cluster.hold_feature_level"
+)
+
+
+class UsersVote(PeerMessage, tag=47):
+    """What the sender's settings say about users, as `SettingsUsers.plain`."""
+
+    settings: list[Any]
+
+
+class AwaitingRestoredUsers(Gate):
+    """Holds back changes of users until a restored cluster has adopted its settings over them."""
+
+    __slots__ = ("is_overdue",)
+
+    def __init__(self) -> None:
+        self.is_overdue = False
+
+    def admit(self, client: Client, command: Command, args: Args) -> Verdict:
+        sets_password = command.name == "CONFIG|SET" and b"requirepass" in b" ".join(args[2::2]).lower()
+        if not (command.changes_users or sets_password):
+            return command
+        return CommandError(RESTORE_PENDING) if self.is_overdue else None
+
+
+class EditedUsers(Feature, Observer):
+    """Votes for the users of this node's settings, and at the leader logs those of a majority."""
+
+    def __init__(self, server: Server, accounts: Accounts) -> None:
+        super().__init__(server)
+        self._accounts = accounts
+        self._votes: dict[str, SettingsUsers] = {}
+        """Last vote of each connected peer."""
+        self._voted_to: str | None = None
+        self._voted_at_s = -inf
+        self._role_changed_at_s = inf
+        self._entry = ReplyReceiver()
+        self._gate = AwaitingRestoredUsers()
+        self._may_differ = True
+        """False while the cluster is known to have adopted this node's settings."""
+        self.keyspace.observers.add(self, tables=[Tables.users, Tables.settings_users])
+        events = self.group.events
+        events.peer_connected.subscribe(self._forget_vote)
+        events.peer_lost.subscribe(self._forget_vote)
+        events.role_changed.subscribe(self._on_role_change)
+        self.group.channel.on(UsersVote, self._on_vote)
+        self.group.cron.every(POLL_S, self._poll)
+        self._follow_restore()
+
+    def table_changed(self, table: Table[Any]) -> None:
+        self._may_differ = True
+        self._follow_restore()
+
+    def note_saved(self, users: dict[bytes, User]) -> None:
+        """Vote for the users that ACL SAVE has written.
+
+        If that vote came only with the next start, it would undo the commands in between.
+        """
+        saved = tuple(users[name] for name in sorted(users))
+        self._accounts.of_settings = replace(self._accounts.of_settings, users=saved)
+        self._may_differ = True
+        for peer in self.group.reachable():  # a former leader may still hold this node's earlier vote
+            self._send_vote(peer)
+        self._poll()
+
+    # -- the votes
+
+    def _is_in_force(self) -> bool:
+        """Return whether this Raft group adopts settings. With shards, only the first one does."""
+        sharding = self.keyspace.slot_ownership
+        is_first = sharding is None or sharding.is_first
+        return is_first and not self.group.loading and self.keyspace.feature_level >= EDITED_USERS
+
+    def _is_adopted(self, settings: SettingsUsers) -> bool:
+        tables = self.keyspace.tables
+        return is_adopted(tables.users, tables.settings_users, settings)
+
+    def _poll(self) -> None:
+        self._follow_restore()
+        if not self._is_in_force():
+            return
+        self._may_differ = self._may_differ and not self._is_adopted(self._accounts.of_settings)
+        if self.group.leading:
+            if self._may_differ or self._votes:
+                self._count_votes()
+        elif self._may_differ and (leader := self.group.leader()) is not None:
+            is_due = leader != self._voted_to or self.group.cron.now_s - self._voted_at_s >= VOTE_EVERY_S
+            if is_due and self.group.links.online(leader):
+                self._voted_to = leader
+                self._voted_at_s = self.group.cron.now_s
+                self._send_vote(leader)
+
+    def _send_vote(self, peer: str) -> None:
+        self.group.channel.send(peer, UsersVote(self._accounts.of_settings.plain()))
+
+    def _on_vote(self, peer: str, vote: UsersVote) -> None:
+        self._votes[peer] = SettingsUsers.from_plain(vote.settings)
+
+    def _forget_vote(self, peer: str) -> None:
+        """Forget a peer's vote, because the peer may come back with other settings."""
+        self._votes.pop(peer, None)
+
+    def _count_votes(self) -> None:
+        driver = self.group.driver
+        if self._entry.pending or driver.applied_term != driver.core.term:  # an adoption may be on its way
+            return
+        self._votes = {peer: vote for peer, vote in self._votes.items() if not self._is_adopted(vote)}
+        me = self.settings.node.id
+        votes = {**self._votes, me: self._accounts.of_settings}
+        # A node that has joined since a restore does not know the restore's id.
+        restore_id = max(vote.restore_id for vote in votes.values())
+        nodes_of = defaultdict[SettingsUsers, set[str]](set)
+        for node, vote in votes.items():
+            nodes_of[replace(vote, restore_id=restore_id)].add(node)
+        voters = driver.core.configuration.voters or {me}
+        for wanted, nodes in nodes_of.items():
+            if len(nodes & voters) >= majority(len(voters)) and not self._is_adopted(wanted):
+                self._log_adoption(wanted)
+
+    def _log_adoption(self, wanted: SettingsUsers) -> None:
+        current = self.keyspace.tables.users
+        users, adopted = adopt(current, self.keyspace.tables.settings_users, wanted)
+        names = sorted(name for name in {*current, *users} if current.get(name) != users.get(name))
+        changes = []
+        for name in names:
+            old = current[name].image if name in current else None
+            changes.append([name, old, users[name].plain() if name in users else None])
+        effects = Effects([[SETTINGS_USERS, adopted.plain(), changes]])
+        self.server.admission.submit(self._entry, effects, need=Need.NOTHING)
+        if names and self._entry.pending:
+            log.info(
+                "adopting the users that most nodes have in their settings, which changes or deletes: %s",
+                ", ".join(map(decode_text, names[:NAMES_SHOWN])),
+            )
+
+    # -- a restore
+
+    def _on_role_change(self) -> None:
+        self._role_changed_at_s = inf
+
+    def _follow_restore(self) -> None:
+        clients = self.server.clients
+        if not self._accounts.is_restore_pending:
+            clients.open_gate(self._gate)
+            return
+        clients.close_gate(self._gate)
+        now_s = self.group.cron.now_s
+        self._role_changed_at_s = min(self._role_changed_at_s, now_s)
+        self._gate.is_overdue = now_s - self._role_changed_at_s >= PATIENCE_S
+        if self._gate.is_overdue:
+            clients.release(self._gate)
+
+    @reports("health")
+    def _health(self) -> Fields:
+        tables = self.keyspace.tables
+        own = self._accounts.of_settings
+        if self._accounts.is_restore_pending:
+            if self._gate.is_overdue and not self.group.loading:
+                yield "users_not_adopted", "restore"
+        elif self._is_in_force() and tables.users and tables.settings_users.users not in (None, own.users):
+            yield "users_not_adopted", "edit"

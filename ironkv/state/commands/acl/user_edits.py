@@ -1,0 +1,162 @@
+"""Works out what an edit of the settings, or a restore, does to the cluster's users.
+
+There are three versions of a user: that in the settings *before* the edit, that *after* it, and the *current*
+one, which ACL SETUSER may have changed. An edit changes only the parts in which the first two differ. For
+example, if it narrows the commands, a password that ACL SETUSER has replaced stays replaced.
+
+Where an edit and a command have changed the same part, the stricter one wins. What a command has taken away
+stays away, unless the edit adds it. What a command has added stays only if the edit takes nothing away.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import TypeAlias, TypeVar
+
+from ironkv.state.tables.settings_users import SettingsUsers
+from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, Selector, User
+
+T = TypeVar("T")
+Allowed: TypeAlias = tuple[bool, tuple[T, ...]]
+"""(Whether everything is allowed, as with `nopass` or `~*`; otherwise the items that are)."""
+
+
+def is_new_restore(adopted: SettingsUsers, wanted: SettingsUsers) -> bool:
+    """Return whether the data comes from a restore to which the settings `wanted` are yet to be applied."""
+    if wanted.restore_id in ("", adopted.restore_id):
+        return False
+    return bool(wanted.users or wanted.requirepass) or adopted.users != ()
+
+
+def is_adopted(users: Mapping[bytes, User], adopted: SettingsUsers, wanted: SettingsUsers) -> bool:
+    """Return whether the cluster has adopted the settings `wanted`."""
+    return (
+        adopted.users == wanted.users
+        and adopted.requirepass == _remembered_requirepass(users, wanted)
+        and not is_new_restore(adopted, wanted)
+    )
+
+
+def adopt(
+    users: Mapping[bytes, User], adopted: SettingsUsers, wanted: SettingsUsers
+) -> tuple[dict[bytes, User], SettingsUsers]:
+    """Return the cluster's users once it has adopted the settings `wanted`, and what it then remembers."""
+    is_restore = is_new_restore(adopted, wanted)
+    after = _by_name(wanted)
+    before = _by_name(adopted)
+    if adopted.users is None or (is_restore and not wanted.users):
+        # After an upgrade, nobody can tell an edit from settings that ACL SETUSER has outdated.
+        before = after
+    result = {DEFAULT_NAME: DEFAULT_USER, **users}
+    old_default = result[DEFAULT_NAME]
+    for name in before.keys() - after.keys():
+        result.pop(name, None)
+    for name, user in after.items():
+        # Settings that do not name `default` must not enable it, not even in a restore.
+        if name not in before or (is_restore and user != DEFAULT_USER):
+            result[name] = user
+        elif name in result:
+            result[name] = _edited(before[name], user, result[name])
+
+    default = result[DEFAULT_NAME]
+    if wanted.requirepass and after[DEFAULT_NAME].nopass:
+        stored = default.passwords
+        # A node that still has its old settings may have no `requirepass`, and would let everybody in.
+        is_opened = _is_open(default) and not _is_open(old_default)
+        if is_opened or (is_restore and not default.nopass):
+            default = replace(default, nopass=False, passwords=wanted.requirepass)
+        elif not default.nopass and (old := adopted.requirepass) is not None:
+            _, stored = _merged_passwords((not old, old), (False, wanted.requirepass), (False, stored))
+            default = replace(default, passwords=stored)
+    result[DEFAULT_NAME] = default
+    if not users and result == {DEFAULT_NAME: DEFAULT_USER}:  # an empty table awaits the first users
+        result = {}
+    restore_id = wanted.restore_id or adopted.restore_id
+    return result, SettingsUsers(wanted.users, _remembered_requirepass(result, wanted), restore_id)
+
+
+def _by_name(settings: SettingsUsers) -> dict[bytes, User]:
+    return {DEFAULT_NAME: DEFAULT_USER} | {user.name: user for user in settings.users or ()}
+
+
+def _is_open(user: User) -> bool:
+    return user.enabled and user.nopass
+
+
+def _remembered_requirepass(users: Mapping[bytes, User], wanted: SettingsUsers) -> tuple[bytes, ...] | None:
+    """Return None unless a stored password hides `requirepass`, of which each node otherwise uses its own."""
+    if users.get(DEFAULT_NAME, DEFAULT_USER).nopass or not _by_name(wanted)[DEFAULT_NAME].nopass:
+        return None
+    return wanted.requirepass
+
+
+def _edited(before: User, after: User, current: User) -> User:
+    if before == after:
+        return current
+    versions = before, after, current
+    nopass, passwords = _merged_passwords(*[(user.nopass, user.passwords) for user in versions])
+    all_keys, keys = _merged(*[(user.root.all_keys, user.root.keys) for user in versions])
+    all_channels, channels = _merged(*[(user.root.all_channels, user.root.channels) for user in versions])
+    _, selectors = _merged(*[(False, user.selectors) for user in versions])
+    all_commands, commands = _merged_commands(before.root, after.root, current.root)
+    return User(
+        current.name,
+        (current if before.enabled == after.enabled else after).enabled,
+        nopass,
+        (current if before.trusted_payloads == after.trusted_payloads else after).trusted_payloads,
+        passwords,
+        Selector(all_commands, commands, all_keys, keys, all_channels, channels),
+        selectors,
+    )
+
+
+def _others(items: tuple[T, ...], known: tuple[T, ...]) -> tuple[T, ...]:
+    excluded = set(known)
+    return tuple(item for item in items if item not in excluded)
+
+
+def _merged(before: Allowed[T], after: Allowed[T], current: Allowed[T]) -> Allowed[T]:
+    """Return a user's passwords, key patterns, channel patterns or selectors after an edit."""
+    if before[0] == after[0] and set(before[1]) == set(after[1]):
+        return current
+    if before[0] or after[0] or current == before:
+        return after
+    if not _others(before[1], after[1]):  # the edit only adds
+        added = _others(after[1], (*before[1], *current[1]))
+        return current if current[0] else (False, (*current[1], *added))
+    revoked = () if current[0] else _others(before[1], current[1])
+    return False, _others(after[1], revoked)
+
+
+def _merged_passwords(
+    before: Allowed[bytes], after: Allowed[bytes], current: Allowed[bytes]
+) -> Allowed[bytes]:
+    nopass, passwords = _merged(before, after, current)
+    if after[1] and not (nopass or passwords):  # commands have replaced all that the settings still list
+        return False, _others(current[1], before[1])
+    return nopass, passwords
+
+
+def _merged_commands(before: Selector, after: Selector, current: Selector) -> Allowed[bytes]:
+    """Return a user's rules for commands after an edit. The last rule that matches a command decides."""
+    old, new, now = [(each.all_commands, each.commands) for each in (before, after, current)]
+    if old == new:
+        return now
+    if old == now:
+        return new
+    added = _others(after.commands, before.commands)
+    is_appended = old == (after.all_commands, after.commands[: len(before.commands)])
+    is_reset = before.all_commands and after.all_commands and not current.all_commands  # by -@all
+    if is_appended or is_reset:
+        named = {rule[1:] for rule in added}
+        return current.all_commands, (*(rule for rule in current.commands if rule[1:] not in named), *added)
+    dropped = _others(before.commands, current.commands)
+    is_widened = current.all_commands and not before.all_commands  # +@all drops all other rules
+    revoked = () if is_widened else tuple(rule for rule in dropped if rule.startswith(b"+"))
+    denials = tuple(
+        rule
+        for rule in _others(current.commands, before.commands)
+        if rule.startswith(b"-") and b"+" + rule[1:] not in added
+    )
+    return after.all_commands, (*_others(after.commands, (*revoked, *denials)), *denials)

@@ -1,0 +1,42 @@
+"""Planted bugs that the tests of edited users must catch (`tools/mutate`)."""
+
+from tests.mutation.plant import WHOLE, Plant
+
+TESTS = ("tests/features/acl/test_edited_users.py",)
+PLANTS = (
+    Plant(
+        "edited users: one node's settings are adopted",
+        "features/acl/edited_users.py",
+        "len(nodes & voters) >= majority(len(voters))",
+        "len(nodes & voters) >= 1",
+        (*TESTS, WHOLE),
+    ),
+    Plant(
+        "edited users: a vote outlives its process",
+        "features/acl/edited_users.py",
+        "        self._votes.pop(peer, None)\n",
+        "",
+        TESTS,
+    ),
+    Plant(
+        "edited users: an upgrade takes stale settings for an edit",
+        "state/commands/scripting/effects.py",
+        "        db.keyspace.tables.settings_users = UNKNOWN_USERS\n",
+        "        pass\n",
+        TESTS,
+    ),
+    Plant(
+        "edited users: the passwords of a backup work until there is a leader",
+        "state/commands/acl/users.py",
+        "return self._restored or self._keyspace.tables.users",
+        "return self._keyspace.tables.users",
+        TESTS,
+    ),
+    Plant(
+        "edited users: the saved file is an edit at the next start",
+        "features/acl/first_users.py",
+        "        self._edits.note_saved(users)\n",
+        "",
+        TESTS,
+    ),
+)

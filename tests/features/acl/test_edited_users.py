@@ -1,0 +1,273 @@
+"""An edit of the users in the settings takes effect, and so do those users after a restore."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from ironkv.config.settings import Settings
+from ironkv.features.acl.edited_users import PATIENCE_S
+from ironkv.state.commands.scripting.effects import HANDLERS, SETTINGS_USERS, as_redis_commands
+from ironkv.state.tables.feature_level import EDITED_USERS, OLDEST_PEER
+from ironkv.state.tables.settings_users import NO_USERS, SettingsUsers
+from ironkv.state.tables.users import User
+from ironkv.storage.origins import write_origins
+from tests.node.virtual import Cluster, Maker
+from tests.state.commands.local import Local
+
+ALL = "~* &* +@all"
+APP = f"app on >old {ALL}"
+NEW_APP = f"app on >new {ALL}"
+
+
+def restart(cluster: Cluster, *names: str, **server: str) -> None:
+    """Restart nodes, by default all, with these settings, and let one lead."""
+    cluster.server = server
+    for name in names or cluster.names:
+        cluster.crash(name)
+    cluster.boot(*names)
+    if not any(node.leading for node in cluster.nodes.values()):
+        cluster.elect("node1")
+    cluster.advance(2_500)
+
+
+def started(make_cluster: Maker, size: int = 3, **server: str) -> Cluster:
+    cluster = make_cluster(size, server=server).boot()
+    cluster.elect("node1")
+    cluster.advance(200)
+    return cluster
+
+
+def ask(cluster: Cluster, *requests: str) -> list[object]:
+    client = cluster.leader().client().send(*requests)
+    cluster.advance(500)
+    return client.take()
+
+
+def valid(cluster: Cluster, user: str, *passwords: str) -> list[str]:
+    """Return those of the passwords that work, which must be the same on all nodes."""
+    found = []
+    for node in cluster.nodes.values():
+        client = node.client().send(*(f"AUTH {user} {each}" for each in passwords))
+        cluster.advance(300)
+        found.append([each for each, reply in zip(passwords, client.take(), strict=True) if reply == b"OK"])
+    assert found == found[:1] * len(found)
+    return found[0]
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_password_rights_and_removal(make_cluster: Maker, size: int) -> None:
+    cluster = started(make_cluster, size, users=f"{APP}\ngone on >p {ALL}")
+    ask(cluster, "ACL SETUSER own on >p")
+    restart(cluster, users=f"{NEW_APP} -del\nadded on >p")
+    assert valid(cluster, "app", "old", "new") == ["new"]
+    users, _, denied = ask(cluster, "ACL USERS", "AUTH app new", "DEL k")
+    assert users == [b"added", b"app", b"default", b"own"]
+    assert str(denied).startswith("-NOPERM")
+    restart(cluster)
+    assert ask(cluster, "ACL USERS") == [[b"default", b"own"]]
+
+
+def test_first_user_of_the_settings_joins_those_of_commands(make_cluster: Maker) -> None:
+    cluster = started(make_cluster)
+    ask(cluster, "ACL SETUSER own on >p")
+    restart(cluster, users=APP)
+    assert ask(cluster, "ACL USERS") == [[b"app", b"default", b"own"]]
+
+
+def test_a_majority_decides_whoever_leads(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, users=APP)
+    restart(cluster, "node2", users=NEW_APP)
+    assert valid(cluster, "app", "old", "new") == ["old"]
+    assert b"users_not_adopted:edit" in cluster.nodes["node2"].client().ask("INFO health")[0]
+    restart(cluster, "node3", users=NEW_APP)
+    assert cluster.leader().id == "node1"
+    assert valid(cluster, "app", "old", "new") == ["new"]
+    restart(cluster, "node1", users=APP)
+    cluster.elect("node1")
+    cluster.advance(2_500)
+    assert valid(cluster, "app", "old", "new") == ["new"]
+
+
+def test_vote_ends_with_its_process(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, users=APP)
+    restart(cluster, "node2", users=NEW_APP)
+    cluster.nodes["node2"].client().send("SAVE")  # with the adopted users at its start, it sends no vote
+    cluster.advance(1_000)
+    restart(cluster, "node2", users=APP)
+    restart(cluster, "node3", users=NEW_APP)
+    assert valid(cluster, "app", "old", "new") == ["old"]
+
+
+def test_restart_without_an_edit_logs_nothing(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, users=APP)
+    ask(cluster, "ACL SETUSER app resetpass >new")
+    restart(cluster, users=APP)
+    applied = cluster.leader().keyspace.applied_index
+    cluster.advance(3_000)
+    assert cluster.leader().keyspace.applied_index == applied
+    assert valid(cluster, "app", "old", "new") == ["new"]
+
+
+def test_rotation_keeps_a_client_working(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, users=APP)
+    for users, password in ((f"{APP} >new", "old"), (NEW_APP, "new")):
+        for name in cluster.names:
+            restart(cluster, name, users=users)
+            assert valid(cluster, "app", password) == [password]
+    assert valid(cluster, "app", "old", "new") == ["new"]
+
+
+def test_requirepass_replaces_a_stored_password_only_when_edited(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, requirepass="first")
+    assert cluster.leader().keyspace.tables.settings_users == NO_USERS
+    ask(cluster, "AUTH first", "CONFIG SET requirepass stored")
+    restart(cluster, requirepass="first")
+    assert valid(cluster, "default", "first", "stored") == ["stored"]
+    restart(cluster, requirepass="next", previous_requirepass="first")
+    assert valid(cluster, "default", "first", "stored", "next") == ["stored", "next"]
+    restart(cluster, requirepass="next")
+    assert valid(cluster, "default", "first", "stored", "next") == ["next"]
+
+
+def test_move_to_requirepass_opens_no_node(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, users=f"default on >old {ALL}")
+    restart(cluster, "node2", "node3", requirepass="new")
+    assert valid(cluster, "default", "old", "new") == ["new"]
+
+
+def test_saved_file_undoes_no_later_command(make_cluster: Maker, tmp_path: Path) -> None:
+    file = tmp_path / "users.acl"
+    file.write_text(f"user {APP}\n")
+    cluster = started(make_cluster, 1, aclfile=str(file))
+    ask(cluster, "ACL SETUSER bob on >p", "ACL SAVE", "ACL DELUSER bob")
+    restart(cluster, aclfile=str(file))
+    assert ask(cluster, "ACL USERS") == [[b"app", b"default"]]
+
+
+def test_adoption_does_not_overwrite_a_command_that_came_first() -> None:
+    local = Local()
+    local.do("ACL SETUSER app on >newer")
+    tables = local.keyspace.tables
+    before = dict(tables.users)
+    edited = User(b"app", enabled=True)
+    item = [SETTINGS_USERS, SettingsUsers((edited,)).plain(), [[b"app", User(b"app").image, edited.plain()]]]
+    HANDLERS[SETTINGS_USERS](local.keyspace.database(0), item, 0)
+    assert (tables.users, tables.settings_users) == (before, NO_USERS)
+    item[2].append([b"gone", b"", None])
+    assert [each[:3] for each in as_redis_commands([item])] == [
+        [b"ACL", b"SETUSER", b"app"], [b"ACL", b"DELUSER", b"gone"]
+    ]  # fmt: skip
+
+
+# -- an upgrade
+
+
+@pytest.fixture
+def held(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+    """Start clusters at the previous level, and hold that level while the list is not empty."""
+    is_held = [True]
+    without = Cluster._settings
+
+    def holding(cluster: Cluster, name: str) -> Settings:
+        settings = without(cluster, name)
+        settings.cluster.hold_feature_level = bool(is_held)
+        return settings
+
+    monkeypatch.setattr(Cluster, "_settings", holding)
+    monkeypatch.setattr(
+        "ironkv.replication.members.feature_level.FeatureLevel._is_new_cluster", lambda _: False
+    )
+    return is_held
+
+
+def test_upgrade_changes_no_user(make_cluster: Maker, held: list[bool]) -> None:
+    cluster = started(make_cluster, users=f"{APP}\ngone on >p")
+    ask(cluster, "ACL SETUSER app resetpass >new", "ACL DELUSER gone")
+    stale = f"{APP}\ngone on >p\nlate on >p"
+    restart(cluster, users=stale)
+    keyspace = cluster.leader().keyspace
+    before = dict(keyspace.tables.users)
+    assert keyspace.feature_level == OLDEST_PEER
+    assert b"settings users" not in keyspace.tables.to_fields(), "the previous version must load the state"
+    held.clear()
+    restart(cluster, users=stale)
+    keyspace = cluster.leader().keyspace
+    assert (keyspace.feature_level, keyspace.tables.users) == (EDITED_USERS, before)
+    restart(cluster, users=f"{APP} -del\ngone on >p +get")
+    assert valid(cluster, "app", "old", "new") == ["new"]
+    users, _, denied = ask(cluster, "ACL USERS", "AUTH app new", "DEL k")
+    assert (users, str(denied)[:7]) == ([b"app", b"default"], "-NOPERM")
+
+
+# -- a restore
+
+
+def stop_as_if_restored(cluster: Cluster, **server: str) -> None:
+    """Start the nodes again with the mark of `ironkv restore`, and without a leader."""
+    for name, node in [*cluster.nodes.items()]:
+        incarnation = node.group.persistence.directory.incarnation
+        cluster.crash(name)
+        write_origins(cluster.path / name, incarnation, (), "restore")
+    cluster.server = server
+    cluster.boot()
+
+
+def test_restore_applies_the_settings_once(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, users=f"{APP}\ngone on >p", requirepass="first")
+    ask(
+        cluster,
+        "AUTH first",
+        "ACL SETUSER app >leaked",
+        "ACL SETUSER own on >p",
+        "ACL SETUSER default >leaked",
+    )
+    for node in cluster.nodes.values():  # a restored node has only a snapshot
+        node.client().send("AUTH app old", "SAVE")
+    cluster.advance(1_000)
+    stop_as_if_restored(cluster, users=APP, requirepass="first")
+    for node in cluster.nodes.values():
+        accounts = node.features.authorizer.accounts
+        assert not [name for name in (b"app", b"default") if accounts.accepts(name, b"leaked")]
+    early = cluster.nodes["node1"].client().send("AUTH app old", "ACL SETUSER app >later")
+    cluster.elect("node1")
+    cluster.advance(1_500)
+    assert early.take() == [b"OK", b"OK"]
+    restart(cluster, users=APP, requirepass="first")
+    assert valid(cluster, "app", "old", "leaked", "later") == ["old", "later"]
+    assert valid(cluster, "default", "first", "leaked") == ["first"]
+    assert ask(cluster, "AUTH first", "ACL USERS")[1] == [b"app", b"default", b"own"]
+
+
+def test_restore_without_users_in_the_settings_keeps_the_backups(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, users=f"default off\n{APP}")
+    stop_as_if_restored(cluster)
+    for _ in range(2):
+        restart(cluster)
+        assert valid(cluster, "app", "old") == ["old"]
+        assert valid(cluster, "default", "any") == []
+
+
+def test_restore_does_not_enable_default(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, users=APP, requirepass="first")
+    ask(cluster, "AUTH app old", "ACL SETUSER default off")
+    stop_as_if_restored(cluster)
+    restart(cluster, users=APP, requirepass="first")
+    assert valid(cluster, "default", "first") == []
+
+
+def test_restore_of_an_older_backup_at_a_held_level(make_cluster: Maker, held: list[bool]) -> None:
+    cluster = started(make_cluster, users=APP)
+    stop_as_if_restored(cluster)
+    restart(cluster, users=NEW_APP)
+    assert valid(cluster, "app", "old", "new") == ["new"]
+    cluster.advance(1_000 * PATIENCE_S)
+    written, refused, health = ask(cluster, "SET k v", "ACL DELUSER app", "INFO health")
+    assert (written, str(refused)[:9]) == (b"OK", "-TRYAGAIN")
+    assert b"users_not_adopted:restore" in health
+    assert b"settings users" not in cluster.leader().keyspace.tables.to_fields()
+    held.clear()
+    restart(cluster, users=NEW_APP)
+    assert valid(cluster, "app", "old", "new") == ["new"]
+    assert ask(cluster, "ACL DELUSER app") == [1]

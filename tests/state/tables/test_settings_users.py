@@ -1,0 +1,20 @@
+"""The table of the users that the cluster has taken from the settings."""
+
+from __future__ import annotations
+
+import pytest
+
+from ironkv.message_pack import pack, unpack
+from ironkv.state.tables.registry import Tables
+from ironkv.state.tables.settings_users import UNKNOWN_USERS, SettingsUsers
+from ironkv.state.tables.users import DEFAULT_USER, User
+
+
+def sample() -> SettingsUsers:
+    return SettingsUsers((User(b"ada"), DEFAULT_USER), (b"0" * 64,), "0a")
+
+
+@pytest.mark.parametrize("contents", [UNKNOWN_USERS, SettingsUsers((), ())])
+def test_snapshot_tells_unknown_from_empty(contents: SettingsUsers) -> None:
+    fields = unpack(pack(Tables.settings_users.to_fields(contents)))
+    assert Tables.settings_users.from_fields(fields) == contents
