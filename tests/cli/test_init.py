@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import shutil
 import socket
 import subprocess
@@ -268,17 +267,17 @@ def test_lost_file_is_not_replaced_silently(name: str) -> None:
 
 
 @pytest.mark.parametrize("user", ["admin", "app", "backup", "monitor", "default"])
-def test_edited_password_is_reported_until_the_cluster_has_it(
+def test_edited_password_is_reported_until_the_old_one_is_deleted(
     user: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     run(*NODES)
     working = (FOLDER / "admin.secret").read_bytes()
-    assert "has changed" not in capsys.readouterr().out
+    assert "the old and the new" not in capsys.readouterr().out
     for password in ("the-first-new-password", "the-second-new-password", "the-second-new-password"):
         (FOLDER / f"{user}.secret").write_text(password)
         assert run() == 0
         printed, warnings = capsys.readouterr()
-        assert re.findall(r"ACL SETUSER (\w+)", printed) == [user, user]
+        assert f"rm {FOLDER}/{user}.secret.old`" in printed
         assert password not in printed
         assert f"the old password of {user} stays valid" in warnings
         assert bundle_of("node1")["admin.secret"] == working
@@ -286,7 +285,7 @@ def test_edited_password_is_reported_until_the_cluster_has_it(
 
     (FOLDER / f"{user}.secret.old").unlink()
     assert run() == 0
-    assert "has changed" not in capsys.readouterr().out
+    assert "the old and the new" not in capsys.readouterr().out
     assert bundle_of("node1")["admin.secret"].strip() == (FOLDER / "admin.secret").read_bytes().strip()
 
 
@@ -312,7 +311,7 @@ def test_lost_folder_is_rebuilt_from_a_machine(
     Path("copy/backup.secret").write_bytes(lost["backup.secret"])
     Path("copy/monitor.secret").write_text("a-new-password-of-monitor")
     assert run("--from=copy") == 0
-    assert {*re.findall(r"ACL SETUSER (\w+)", capsys.readouterr().out)} == {"monitor"}
+    assert "the old and the new password of monitor." in capsys.readouterr().out
     new = bundle_of("node2")
     before, after = (inventory.Inventory.parse(each["cluster.json"], "") for each in (old, new))
     assert after._replace(revisions=after.revisions[:-1]) == before

@@ -1,21 +1,28 @@
-"""The passwords in the folder of `ironkv init`: in a restore, and in the commands that change them."""
+"""The passwords in the folder of `ironkv init`: in the bundles during a change, and in a restore."""
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
+import tomllib
 from pathlib import Path
 
 import pytest
 
-from ironkv.admin.client.access import Access
-from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.cli.production import passwords
+from ironkv.cli.production import bundle, passwords
 from ironkv.cli.production.inventory import read_secret
+from ironkv.cli.production.node_file import checked
+from ironkv.features.acl.acl_file import read_users
 from ironkv.state.commands.acl.users import Accounts
+from ironkv.state.keyspace.keyspace import Keyspace
 from tests.modules.archive.helpers import ironkv
 from tests.modules.shards.cli.test_shard_directories import Log, backup_of
-from tests.state.commands.local import Local
+from tests.node.conftest import make_cluster
+from tests.node.virtual import Maker
+from tests.stability.opening import boot, restore
+
+__all__ = ["make_cluster"]
 
 pytestmark = pytest.mark.system
 
@@ -26,47 +33,46 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path / "folder"
 
 
-def restored_users(folder: Path, *writes: str) -> Accounts:
-    """Return the users after a restore with the folder's passwords, from a backup of these writes."""
-    work = folder.parent
-    log = Log(work / "data")
-    log.write(*writes)
+def accounts_of_new_bundle(folder: Path) -> Accounts:
+    assert ironkv("init", "--dir", folder).status == 0
+    text = passwords.last_bundle(folder, ["node1"])[bundle.SETTINGS].decode()
+    settings = checked(tomllib.loads(text), "node1")
+    return Accounts(Keyspace(), lambda: settings.server.passwords, read_users(settings))
+
+
+@pytest.mark.parametrize("user", passwords.ALL_USERS)
+def test_both_passwords_work_until_the_old_one_is_deleted(folder: Path, user: str) -> None:
+    old = read_secret(folder / f"{user}.secret").encode()
+    (folder / f"{user}.secret").write_text("the-edited-password\r\n")
+    for is_old_valid in (True, True, False, False):
+        if not is_old_valid:
+            (folder / f"{user}.secret.old").unlink(missing_ok=True)
+        accounts = accounts_of_new_bundle(folder)
+        assert accounts.accepts(user.encode(), b"the-edited-password")
+        assert accounts.accepts(user.encode(), old) == is_old_valid
+
+
+def test_restore_applies_the_settings_and_lists_the_other_users(
+    tmp_path: Path, make_cluster: Maker, capsys: pytest.CaptureFixture[str]
+) -> None:
+    log = Log(tmp_path / "data")
+    log.write("ACL SETUSER app on >old", "ACL SETUSER own on >old")
     log.stop()
-    (work / "backup").write_bytes(backup_of(log, log.index, work))
-    ran = ironkv("restore", work / "backup", "--cluster=new", f"--into=n1={work}/new", "--passwords", folder)
-    assert ran.status == 0, ran.err
-    with OfflineNode(work / "new") as node:
-        return Accounts(node.state().keyspace, lambda: ("requirepass",), {})
+    (tmp_path / "backup").write_bytes(backup_of(log, log.index, tmp_path))
+    restore(tmp_path / "backup", tmp_path / "json", "--json")
+    assert json.loads(capsys.readouterr().out)["kept_users"] == ["app", "own"]
+    directory = restore(tmp_path / "backup", tmp_path)
+    assert "settings define them: app, own." in capsys.readouterr().out
 
-
-def test_restore_does_not_revive_old_passwords(folder: Path) -> None:
-    users = (*passwords.ALL_USERS, "own")
-    accounts = restored_users(folder, *(f"ACL SETUSER {user} on >old" for user in users))
-    assert [user for user in users if accounts.accepts(user.encode(), b"old")] == ["own"]
-    for user in passwords.ALL_USERS:
-        assert accounts.accepts(user.encode(), read_secret(folder / f"{user}.secret").encode())
-
-
-def test_restore_during_a_change_locks_nobody_out(folder: Path) -> None:
-    working = {user: read_secret(folder / f"{user}.secret") for user in ("admin", "app")}
-    for user in working:
-        (folder / f"{user}.secret").write_text("a-new-password-for-both")
-    ironkv("init", "--dir", folder)
-    accounts = restored_users(folder, *(f"ACL SETUSER {user} on >old" for user in working))
-    for user, password in working.items():
-        assert accounts.accepts(user.encode(), password.encode())
-        assert accounts.accepts(user.encode(), b"a-new-password-for-both")
-    assert accounts.accepts(b"default", b"requirepass")
-    assert accounts.user(b"monitor") is None
-
-
-def test_doctor_leads_out_of_a_restore_with_old_passwords(folder: Path) -> None:
-    access = Access("node1", 7000, "admin", read_secret(folder / "admin.secret"))
-    advice = str(passwords.judge_rejection(folder, access))
-    assert f"--passwords {folder}" in advice
-    assert f"{folder}/admin.secret.old" in advice
-    (folder / "admin.secret.old").write_text("the-password-of-that-time")
-    assert "ACL SETUSER admin" in ironkv("init", "--dir", folder).out
+    cluster = boot(
+        lambda size, **more: make_cluster(size, server={"users": "app on >new"}, **more), directory
+    )
+    node = cluster.elect()
+    cluster.advance(2_500)
+    accounts = node.features.authorizer.accounts
+    assert not accounts.is_restore_pending
+    assert [accounts.accepts(b"app", each) for each in (b"old", b"new")] == [False, True]
+    assert accounts.accepts(b"own", b"old")
 
 
 def run_with_redis_cli(folder: Path, script: str, command: str) -> str:
@@ -79,54 +85,12 @@ def run_with_redis_cli(folder: Path, script: str, command: str) -> str:
     return subprocess.run(words, env=environment, capture_output=True, check=True, timeout=60).stdout.decode()
 
 
-def printed_commands(folder: Path) -> list[str]:
-    return [line for line in ironkv("init", "--dir", folder).out.splitlines() if "ACL SETUSER" in line]
-
-
-def request_of(folder: Path, command: str) -> list[bytes]:
-    """Return the request that a printed command sends."""
-    script = 'echo raft_leader:node1 "$@" "$(cat)"'
-    sent = run_with_redis_cli(folder, script, command).removesuffix("\n")
-    return sent[sent.index("ACL") :].encode().split(b" ")
-
-
 @pytest.mark.parametrize("ending", ["\r\n", " \n"])
 def test_whitespace_is_no_part_of_a_password(folder: Path, ending: str) -> None:
     (folder / "admin.secret").write_bytes(f"the-edited-password{ending}".encode())
-    for command in printed_commands(folder):
-        assert request_of(folder, command)[-1] == b">the-edited-password"
     script = 'printf %s "$REDISCLI_AUTH"'
     for command in ("redis-cli -h node1", "IRONKV_PASSWORD= redis-cli -h node1"):
         assert run_with_redis_cli(folder, script, command) == "the-edited-password"
-
-
-@pytest.mark.parametrize("mistake", ["rm", "echo >"])
-def test_no_command_sets_an_empty_password(folder: Path, mistake: str) -> None:
-    """The operator may run the last command much later, for example from another working directory."""
-    (folder / "app.secret").write_text("the-edited-password")
-    for command in printed_commands(folder):
-        script = 'echo raft_leader:node1 "$@" "$(cat)"'
-        sent = run_with_redis_cli(folder, script, f"{mistake} {folder}/app.secret || true; {command} || true")
-        assert "SETUSER" not in sent
-
-
-def test_both_passwords_of_default_work_during_a_change(folder: Path) -> None:
-    old = read_secret(folder / "default.secret")
-    (folder / "default.secret").write_text("the-edited-password")
-    local = Local()
-    accounts = Accounts(local.keyspace, lambda: (old,), {})
-    for command, is_old_valid in zip(printed_commands(folder), (True, False), strict=True):
-        local.ask(request_of(folder, command))
-        assert accounts.accepts(b"default", b"the-edited-password")
-        assert accounts.accepts(b"default", old.encode()) == is_old_valid
-
-
-def test_second_run_repeats_the_last_command_for_admin(folder: Path) -> None:
-    (folder / "admin.secret").write_text("the-edited-password")
-    add_new, remove_old = printed_commands(folder)
-    request_of(folder, add_new)
-    assert printed_commands(folder) == [remove_old]
-    assert printed_commands(folder) == []
 
 
 LEADS = "printf 'raft_member:1\\r\\nraft_leader:node3\\r\\n'"

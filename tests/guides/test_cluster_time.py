@@ -79,7 +79,7 @@ def test_a_backup_from_the_time_of_the_lead_is_set_back(cluster: Cluster) -> Non
     move_away(cluster.directory / "data")
     option = Section("repair.md", "The cluster time is ahead", cluster.directory).command("--reset")
     restore = Section("backup.md", "Restore a backup", cluster.directory)
-    restore.run("ironkv restore monday", {"--passwords ironkv-production": "", "new": "data"}, options=option)
+    restore.run("ironkv restore monday", {"new": "data"}, options=option)
     name_all_nodes(cluster)
     for node in cluster.nodes:
         set_cluster(node, name="shop2")

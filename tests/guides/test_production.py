@@ -15,6 +15,7 @@ machine, Prometheus scrapes more often, and the test answers questions with `--y
 from __future__ import annotations
 
 import os
+import re
 import sys
 import tempfile
 import time
@@ -193,31 +194,33 @@ def password_findings(site: Installation) -> str:
     return "\n".join(line for line in findings.splitlines() if " passwords: " in line)
 
 
+def restart_one_at_a_time(site: Installation) -> None:
+    site.run(*blocks_of("upgrade.md", "Rolling restart and upgrade"))
+
+
+def is_rejected(site: Installation, user: str, file: str) -> bool:
+    return "WRONGPASS" in site.attempt(f"IRONKV_PASSWORD=$(cat {file}) redis-cli --user {user} PING")[1]
+
+
 def change_the_passwords(site: Installation) -> None:
-    (commands,) = blocks_of("security.md", "Change a password in the production setup")
-    for user in ("app", "admin"):
-        edit, init = filled(commands, {"app": user}).splitlines()
-        site.run(f"cp {FOLDER}/{user}.secret old.secret\n{edit}")
+    begin, end = blocks_of("security.md", "Change a password in the production setup")
+    users = ("app", "admin", "default")
+    for user in users:
+        edit, init = filled(begin, {"app": user}).splitlines()
+        site.run(f"cp {FOLDER}/{user}.secret old-{user}\n{edit}")
         assert f"rejects the password in {FOLDER}/{user}.secret" in password_findings(site)
-        printed = site.machines.run(ADMIN, init)
-        add_new, remove_old = (line for line in printed.splitlines() if "ACL SETUSER" in line)
-
-        # The operator overlooks the printed commands at first.
-        assert add_new in install_new_bundles(site)
-        site.run("redis-cli -e PING")
-        site.run("redis-cli -e PING", on="node2")
-
-        site.run(add_new)
-        assert remove_old.strip() in password_findings(site)
-        transfer_leadership(site)
-        site.application.connect_to(site.url_of("app.secret"))
-        assert OLD_SETTINGS not in install_new_bundles(site)
-        site.run(remove_old)
-        assert password_findings(site).startswith("✓")
-        site.run("redis-cli -e PING", on="node2")
-        transfer_leadership(site)
-        old_login = f"IRONKV_PASSWORD=$(cat old.secret) redis-cli --user {user} PING"
-        assert "WRONGPASS" in site.attempt(old_login)[1]
+        assert f"{FOLDER}/{user}.secret.old" in site.machines.run(ADMIN, init)
+    assert install_new_bundles(site).count(OLD_SETTINGS) == len(NODES)
+    restart_one_at_a_time(site)
+    assert "still accepts another password of app" in password_findings(site)
+    site.application.connect_to(site.url_of("app.secret"))
+    for user in users:
+        site.run(filled(end, {"app": user}))
+    install_new_bundles(site)
+    restart_one_at_a_time(site)
+    assert password_findings(site).startswith("✓")
+    site.run("redis-cli -e PING", on="node2")
+    assert all(is_rejected(site, user, f"old-{user}") for user in users)
 
 
 def wait_until_certificates_are_served(site: Installation) -> None:
@@ -248,8 +251,8 @@ def rebuild_the_folder(site: Installation) -> None:
     old = certificates()
     site.machines.run(ADMIN, f"{copy}mv {FOLDER}/app.secret copy/\nrm -r {FOLDER}")
     printed = site.machines.run(ADMIN, choose_passwords + rebuild)
-    commands = [line for line in printed.splitlines() if "ACL SETUSER" in line]
-    assert len(commands) == 4  # two each for the lost passwords of backup and monitor
+    (remove_old,) = re.findall(r"`(rm .*backup\.secret\.old .*monitor\.secret\.old)`", printed)
+    site.machines.run(ADMIN, f"{remove_old}\nironkv init")  # nobody has these two passwords any more
     assert "keeps its old certificate" in site.run(trust)
     assert certificates() == old
     set_up_prometheus(site)
@@ -258,7 +261,7 @@ def rebuild_the_folder(site: Installation) -> None:
     assert certificates().isdisjoint(old)
     wait_until_certificates_are_served(site)
     transfer_leadership(site)
-    site.run("\n".join(commands))
+    restart_one_at_a_time(site)
     assert password_findings(site).startswith("✓")
 
 
@@ -376,9 +379,18 @@ def restore_into_the_running_cluster(site: Installation) -> None:
 
 
 def restore_as_a_new_cluster(site: Installation) -> None:
-    site.run("redis-cli -e ACL SETUSER admin '>leaked'")
-    restore_last_night(site, lambda: site.run("".join(blocks_of("backup.md", "Restore a backup"))))
+    """Restore a password that a command has added, and one that the settings have lost since."""
+    site.run(f"redis-cli -e ACL SETUSER admin '>leaked'\ncp {FOLDER}/monitor.secret old-monitor")
+
+    def change_password_and_restore() -> None:
+        for block in blocks_of("security.md", "Change a password in the production setup"):
+            site.run(filled(block, {"app": "monitor"}))
+        site.run("".join(blocks_of("backup.md", "Restore a backup")))
+
+    restore_last_night(site, change_password_and_restore)
     assert "WRONGPASS" in site.attempt("IRONKV_PASSWORD=leaked redis-cli PING")[1]
+    assert is_rejected(site, "monitor", "old-monitor")
+    assert "PONG" in as_user(site, "monitor", "PING")
 
 
 def restore_on_new_machines(site: Installation) -> None:
@@ -437,9 +449,9 @@ NODE_IS_DOWN = ("IronKVClusterError", "IronKVNodeDown")
 """Alerts that monitoring.md announces for a node that is down for 30 s or for a minute."""
 WEEK: dict[Callable[[Installation], None], tuple[str, ...]] = {
     migrate_from_redis: (),
-    change_the_passwords: (),
+    change_the_passwords: NODE_IS_DOWN,
     renew_the_certificates: (),
-    rebuild_the_folder: (),
+    rebuild_the_folder: NODE_IS_DOWN,
     connect_from_a_container: (),
     change_maxmemory: (),
     replace_a_machine: NODE_IS_DOWN,

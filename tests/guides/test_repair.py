@@ -114,7 +114,7 @@ def test_files_of_a_running_node_were_deleted(cluster: Cluster, is_alone: bool) 
         values = {"new/node1 --into node2=new/node2 --into node3=new/node3": node.data_dir}
         option = Section("repair.md", DAMAGED, cluster.directory).command("--join")
         restore = Section("backup.md", "Restore a backup", cluster.directory)
-        restore.run("ironkv restore monday", {"--passwords ironkv-production": "", **values}, options=option)
+        restore.run("ironkv restore monday", values, options=option)
         set_cluster(node, name="shop2")
     cluster.start()
     assert_has_all_data(cluster)

@@ -408,15 +408,14 @@ def _unit(name: str, service: str) -> _WantedFile:
 
 
 def _same_to_running_node(old: bytes | None, new: bytes) -> bool:
-    """Return whether two settings files differ at most in the users and the members.
+    """Return whether two settings files differ at most in the members.
 
-    A running node has both from the cluster's log. It still needs a restart after it has ceased to be the
+    A running node has those from the cluster's log. It still needs a restart after it has ceased to be the
     only node, so that the doctor sees that the node can no longer found a cluster alone.
     """
     try:
         trees = [tomllib.loads(each.decode()) for each in (old or b"", new)]
         for tree in trees:
-            del tree["server"]["users"]
             tree["cluster"]["nodes"] = len(tree["cluster"]["nodes"]) > 1
     except (ValueError, KeyError, TypeError):
         return False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -23,7 +24,7 @@ USERS: Final = {
     # CONFIG GET would reveal `requirepass`.
     "monitor": "+ping +info +raft|members +shards|status",
 }
-"""ACL rules of the users with which a cluster begins."""
+"""ACL rules of the users. A change here narrows or widens their rights in every cluster that installs it."""
 SECRETS: Final = ("cluster", "http", "default", *USERS)
 """Names of the secrets: that of the cluster, the HTTP token, and the passwords of the users."""
 
@@ -57,8 +58,12 @@ _NEEDED: Final = ("server.bind", "server.port", "cluster.port", "http.port", "li
 """Settings whose defaults do not suit a machine that also runs a proxy and an application."""
 
 
-def node_settings(own: Tree, host: str, hosts: Sequence[str], secrets: Mapping[str, str]) -> Tree:
+def node_settings(
+    own: Tree, host: str, hosts: Sequence[str], secrets: Mapping[str, str], old: Mapping[str, str]
+) -> Tree:
     """Return all settings of the node on `host`, given the operator's `own`. Raises WrongUsage.
+
+    `old` has the former passwords that are still to be valid, by user (`passwords`).
 
     Every node lists all machines, and none has `join`. A node founds a cluster only with the votes of all
     nodes that it lists, so a replaced machine cannot found a second cluster while another machine has data.
@@ -67,7 +72,7 @@ def node_settings(own: Tree, host: str, hosts: Sequence[str], secrets: Mapping[s
     for key in _NEEDED:
         if value_at(own, tuple(key.split("."))) is None or not given.value(key):
             raise WrongUsage(f"{OWN_SETTINGS} must set {key}, and not to 0")
-    fixed = _fixed_settings(given, host, hosts, secrets)
+    fixed = _fixed_settings(given, host, hosts, secrets, old)
     for key in (*fixed, "cluster.join", "cluster.secret_file"):
         if value_at(own, tuple(key.split("."))) is not None:
             raise WrongUsage(f"{OWN_SETTINGS} must not set {key}, which `ironkv init` decides")
@@ -79,7 +84,8 @@ def node_settings(own: Tree, host: str, hosts: Sequence[str], secrets: Mapping[s
 
 def own_settings(tree: Tree, host: str, hosts: Sequence[str], secrets: Mapping[str, str]) -> Tree:
     """Return the operator's settings, given the result of `node_settings`. Raises WrongUsage."""
-    fixed = _fixed_settings(checked(tree, host), host, hosts, secrets)
+    fixed = _fixed_settings(checked(tree, host), host, hosts, secrets, {})
+    fixed["server.previous_requirepass"] = ""  # it belongs into default.secret.old
     sections = {
         name: {key: value for key, value in section.items() if f"{name}.{key}" not in fixed}
         for name, section in tree.items()
@@ -88,14 +94,19 @@ def own_settings(tree: Tree, host: str, hosts: Sequence[str], secrets: Mapping[s
 
 
 def _fixed_settings(
-    given: Settings, host: str, hosts: Sequence[str], secrets: Mapping[str, str]
+    given: Settings, host: str, hosts: Sequence[str], secrets: Mapping[str, str], old: Mapping[str, str]
 ) -> dict[str, object]:
     """Return the settings that `ironkv init` decides, by their dotted names. `given` has the ports."""
     port = given.server.port
     ports = {"port": port, "cluster_port": given.cluster.port, "http_port": given.http.port}
     # With only the hashes, a stolen settings file does not reveal the passwords.
-    users = [f"{name} on #{password_hash(secrets[name])} {rules}\n" for name, rules in USERS.items()]
+    hashes = {name: f"#{password_hash(secrets[name])}" for name in USERS}
+    for name in old.keys() & USERS.keys():
+        hashes[name] += f" {old[name]}" if _is_hash(old[name]) else f" #{password_hash(old[name])}"
+    users = [f"{name} on {hashes[name]} {rules}\n" for name, rules in USERS.items()]
+    has_previous = "default" in old and not _is_hash(old["default"])
     return {
+        **({"server.previous_requirepass": old["default"]} if has_previous else {}),
         "node.id": node_id(host),
         "node.data_dir": str(DATA / node_id(host)),
         "server.requirepass": secrets["default"],
@@ -112,6 +123,10 @@ def _fixed_settings(
         "http.tls": True,
         "http.token": secrets["http"],
     }
+
+
+def _is_hash(text: str) -> bool:
+    return re.fullmatch("#[0-9a-f]{64}", text) is not None
 
 
 def password_hash(password: str) -> str:

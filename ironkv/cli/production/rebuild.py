@@ -57,7 +57,9 @@ def files_from(copy: Path) -> dict[str, bytes]:
     own = own_settings(tree, inventory.host, inventory.hosts, secrets)
     key, certificate = create_authority()
     installed = {bundle.SETTINGS: text, ADMIN_SECRET: (copy / ADMIN_SECRET).read_bytes()}
+    previous = settings.server.previous_requirepass
     return {
+        **({"default.secret.old": f"{previous}\n".encode()} if previous else {}),
         OWN_SETTINGS: (SETTINGS_HEADING + tomlkit.dumps(own)).encode(),
         CREDENTIALS: credentials.encode(credentials.from_file(copy / "generated" / f"{name}.env")),
         AUTHORITY_KEY: key,

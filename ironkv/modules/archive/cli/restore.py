@@ -11,9 +11,8 @@ from __future__ import annotations
 import argparse
 import shlex
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import ExitStack, nullcontext
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -23,14 +22,15 @@ from ironkv.cli.offline import reset_time
 from ironkv.cli.offline.create import must_be_empty
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report, as_json, counted, line
-from ironkv.cli.production import passwords
 from ironkv.modules.archive.cli import backups, restore_shards
 from ironkv.modules.archive.cli.restore_steps import (
     Limit,
     NewShard,
     ReplaySection,
+    WrittenShard,
     end_migration,
     limit_at,
+    print_kept_users,
     replay,
     sections_of_archive,
     with_journal,
@@ -39,11 +39,8 @@ from ironkv.modules.archive.cli.restore_steps import (
 from ironkv.modules.archive.store import shard_histories
 from ironkv.modules.archive.store.histories import History
 from ironkv.modules.shards.cli import one_shard
-from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.views import NO_EXPIRY_MS
-from ironkv.storage.snapshots.store import Manifest
 
 IN_PLACE = "To restore into a running cluster, use `ironkv import FILE --flush`"
 EPILOG = """\
@@ -55,6 +52,9 @@ examples:
 A restore creates the data directories of a new cluster. That cluster needs a new name, so that no node of the
 old cluster can join it. Start the nodes with this `cluster.name`, and with the ids that you gave to --into.
 With a single --into, the node runs alone. To restore into a running cluster, use `ironkv import --flush`.
+
+When the new nodes start, the users in their settings replace those of the same names in the backup. Users
+that were made with ACL SETUSER stay as they were at that time, and the command lists them.
 
 An archive is restored up to its newest write, or up to the log entry or time in --at. To go beyond a backup
 file, give the data directory of a stopped node as --journal. The node's later log entries are then replayed,
@@ -116,10 +116,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--history", action="append", default=[], metavar="ID",
         help="with a URL: the history to restore, if several are possible; may be repeated for other shards",
     )  # fmt: skip
-    parser.add_argument(
-        "--passwords", type=arguments.path, metavar="DIR",
-        help="give the users of `ironkv init` the passwords in its folder DIR, not those in the backup",
-    )  # fmt: skip
     reset_time.add_option(parser)
     arguments.add_identities(parser)
     arguments.add_json(parser)
@@ -144,16 +140,13 @@ def run(options: argparse.Namespace) -> int:
     except FileExistsError as error:
         raise FileExistsError(f"{error}. {IN_PLACE}") from None
     limit = limit_at(options.at)
-    has_shards = restore_shards.is_wanted(options)
-    if options.passwords and (has_shards or options.rejoin):
-        raise WrongUsage("--passwords works only for a cluster without shards")
-    if has_shards:
+    if restore_shards.is_wanted(options):
         return restore_shards.run(options, limit)
     with ExitStack() as stack:
         shard = _plan(options, _read_log(options, limit, stack))
         report = stack.enter_context(output.progress(options.quiet))
         (written,) = write_shards([shard], report)
-    _print(options, shard, written.manifest)
+    _print(options, shard, written)
     return 0
 
 
@@ -204,8 +197,7 @@ def _history_of_shard(options: argparse.Namespace, named: History, at_ms: int) -
 
 def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
     """Return the plan for restoring one log. For a shard's log, --rejoin or --unsharded must say how."""
-    hashes = passwords.valid_hashes(options.passwords) if options.passwords else {}
-    changes_state = options.rejoin or options.unsharded or options.reset_time or hashes
+    changes_state = options.rejoin or options.unsharded or options.reset_time
     if not (changes_state or _may_be_in_migration(section)):
         refuse_shard = partial(one_shard.check, options=options)
         return NewShard(options.cluster, options.into, section, None, options.joinable, refuse_shard)
@@ -218,23 +210,10 @@ def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
         one_shard.adapt(machine.keyspace, options, wants_newest=wants_newest)
         if options.reset_time:
             reset_time.apply(machine.keyspace)
-        _replace_passwords(machine.keyspace, hashes)
         one_shard.begin_history(machine.keyspace, options)
         return machine, term
 
     return NewShard(options.cluster, options.into, section, adapted, options.joinable or options.rejoin)
-
-
-def _replace_passwords(keyspace: Keyspace, hashes: Mapping[str, Sequence[str]]) -> None:
-    """Give users the passwords with these hashes, which are in the form of ACL GETUSER, and no others.
-
-    A user without a stored password stays as it is, because `default` then follows the nodes' `requirepass`.
-    """
-    for name, valid in hashes.items():
-        user = keyspace.tables.users.get(name.encode())
-        if user is not None and user.passwords:
-            with keyspace.tables.changing(Tables.users) as users:
-                users[user.name] = replace(user, passwords=tuple(map(str.encode, dict.fromkeys(valid))))
 
 
 def _may_be_in_migration(section: ReplaySection) -> bool:
@@ -249,14 +228,23 @@ def _may_be_in_migration(section: ReplaySection) -> bool:
         return section.last > section.first or backup.header.manifest.stamp_ms <= NO_EXPIRY_MS
 
 
-def _print(options: argparse.Namespace, shard: NewShard, manifest: Manifest) -> None:
+def _print(options: argparse.Namespace, shard: NewShard, written: WrittenShard) -> None:
+    manifest = written.manifest
     if options.json:
         directories = {name: str(path) for name, path in shard.nodes.items()}
-        as_json({"index": manifest.index, "digest": manifest.digest.hex(), "directories": directories})
+        as_json(
+            {
+                "index": manifest.index,
+                "digest": manifest.digest.hex(),
+                "directories": directories,
+                "kept_users": written.users,
+            }
+        )
         return
     names = ", ".join(f"{name} in {path}" for name, path in shard.nodes.items())
     line(f"cluster {shard.name}: {names}; entry {manifest.index:,}, {counted(manifest.keys, 'key')}")
     line(f"state {manifest.digest.hex()}")
+    print_kept_users(written.users)
     line(_next_step(shard.name, shard.nodes, shard.joinable))
 
 
