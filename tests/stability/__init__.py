@@ -66,6 +66,8 @@ FOLDER: Final = Path(__file__).parent
 RECORDINGS: Final = FOLDER / "recordings"
 CLUSTER_NAME: Final = "c"
 NODES: Final = ("node1", "node2", "node3")
+SETTINGS_USERS: Final = "configured on >secret ~* +@read"
+"""`server.users` of the contents. Nodes that start without it delete that user."""
 
 
 def number_of(version: str) -> list[int]:

@@ -23,7 +23,7 @@ from ironkv.modules.archive.store.objects import Archive
 from ironkv.raft.messages import BATCH
 from ironkv.testing import Cluster, wait_for
 from tests.modules.migration.watched_source import MASTER, PASSWORD, watched_source
-from tests.stability import CLUSTER_NAME, Expected
+from tests.stability import CLUSTER_NAME, SETTINGS_USERS, Expected
 from tests.stability.contents import EVALUATED_SCRIPT, LOADED_SCRIPT, Call, read_all, read_keys
 
 FAR_MS: Final = 9_000_000_000_000
@@ -273,7 +273,7 @@ def _record(cluster: Cluster, scratch: Path, target: Path) -> Expected:
 
 def record(scratch: Path, target: Path) -> None:
     settings: dict[str, Any] = {"cluster": {"name": CLUSTER_NAME}, "raft": {"election_timeout_ms": 3_000}}
-    settings["server"] = {"users": "configured on >secret ~* +@read"}
+    settings["server"] = {"users": SETTINGS_USERS}
     with Cluster(settings=settings) as cluster:
         expected = _record(cluster, scratch, target)
     (target / "expected.json").write_bytes(msgspec.json.encode(expected))

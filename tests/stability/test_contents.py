@@ -6,6 +6,7 @@ The nodes run in virtual time, which begins a minute after the recording. So tod
 from __future__ import annotations
 
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -17,7 +18,7 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.tables.registry import TABLES
 from ironkv.state.types.value_types import VALUE_TYPES
 from tests.node.virtual import Maker
-from tests.stability import Expected, opening, unpack, versions_of
+from tests.stability import SETTINGS_USERS, Expected, opening, unpack, versions_of
 from tests.stability.contents import Call, read_all, read_keys
 from tests.stability.opening import check, restore
 
@@ -51,6 +52,8 @@ def data_sets(tmp_path_factory: pytest.TempPathFactory) -> dict[str, DataSet]:
 
 
 def start(make_cluster: Maker, data: DataSet, directories: Path) -> Call:
+    if directories.parent == data.path:  # the same nodes, and not a restore
+        make_cluster = partial(make_cluster, server={"users": SETTINGS_USERS})
     return opening.start(make_cluster, directories, data.expected.recorded_ms + 60_000)
 
 
