@@ -37,3 +37,23 @@ def test_items_of_an_array() -> None:
     assert items_of(b"*-1\r\n") == []
     with pytest.raises(ValueError, match="incomplete"):
         items_of(array[:-1])
+
+
+def test_unusual_lines_and_empty_chunks() -> None:
+    """These lengths and numbers are not in the table of usual lines."""
+    replies = [b"$2000\r\n%b\r\n" % (b"*1\r\n" * 500), b":123456\r\n", b"*1100\r\n" + b":5000\r\n" * 1100]
+    stream = b"".join(replies)
+    for size in (1, 3, 7, 2009, len(stream)):
+        splitter = ReplySplitter()
+        found = []
+        for at in range(0, len(stream), size):
+            found += splitter.split(stream[at : at + size])
+            assert splitter.split(b"") == []
+            assert splitter.is_inside == (sum(map(len, found)) < min(at + size, len(stream)))
+        assert found == replies
+
+
+@pytest.mark.parametrize("length", [b"x", b"%d" % (2**63 - 3), b"9" * 30])
+def test_a_bad_length_is_a_value_error(length: bytes) -> None:
+    with pytest.raises(ValueError, match=r"invalid literal|too large"):
+        ReplySplitter().split(b"+OK\r\n$%b\r\nabc" % length)
