@@ -36,5 +36,5 @@ Each section fills a table of the documentation, which names its command, or is 
 
 A shared machine is noisy. So the servers take turns within seconds, and each result is the median of several
 rounds. A ratio is the median of the rounds' ratios, not the ratio of the medians. The number of rounds never
-depends on a result. docs/decisions/0072-benchmark-verdict.md explains what fails a run.
+depends on a result. design/testing.md explains what fails a run.
 """

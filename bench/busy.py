@@ -110,7 +110,7 @@ CASES: Final = (
     Case("EVAL of 6,000,000 iterations", lambda: ("EVAL", LOOP, 0)),
     Case("EVAL that deletes 50,000 keys", lambda: ("EVAL", DELETE, 0), before_each=_victims(50_000)),
     Case("SET of 32 MB", lambda: (b"SET", b"large", bytes(32 * MIB))),
-    # A larger value may cause an election, which docs/reference/limits.md describes.
+    # A larger value may cause an election, which docs/limits.md describes.
     Case("SET of 100 MB", lambda: (b"SET", b"large", bytes(100 * MIB))),
     Case("DEL of 50,000 keys", lambda: ("DEL", *(f"victim:{i}" for i in range(50_000))),
          before_each=_victims(50_000)),

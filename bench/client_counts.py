@@ -52,7 +52,7 @@ class Probe(NamedTuple):
     wakes: bool = False
     """Whether they serve one member, which then sends its request again."""
     exception: str = ""
-    """Name of the row in docs/reference/performance.md that explains why their cost grows."""
+    """Name of the row in docs/performance.md that explains why their cost grows."""
 
 
 class Crowd(NamedTuple):

@@ -29,7 +29,7 @@ INTERVAL_S: Final = 0.001
 """Pause of a producer after each job. A producer also waits while its worker lags behind."""
 BUSY_WORKERS: Final = 16
 BUSY_CELERY: Final = f"Celery, {BUSY_WORKERS} workers and producers"
-"""The only load with the settings of docs/guides/celery.md."""
+"""The only load with the settings of docs/job-queues.md."""
 
 Round: TypeAlias = Callable[[], int]
 """Runs some jobs, and returns their number."""

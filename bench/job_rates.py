@@ -5,7 +5,7 @@ computed from the cost at one rate. This section offers rising rates until the c
 
 Celery itself needs more CPU time for a job than the leader does, and would take the cores from the servers.
 So the load is a replay of the requests that MONITOR shows for Celery 5.7, with the settings of
-docs/guides/celery.md and a task that does nothing.
+docs/job-queues.md and a task that does nothing.
 """
 
 from __future__ import annotations

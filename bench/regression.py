@@ -1,6 +1,6 @@
 """Regression: the costs of this tree, compared with those of the previous version.
 
-This is the only section whose figures can fail a run (docs/decisions/0072-benchmark-verdict.md). Both
+This is the only section whose figures can fail a run (design/testing.md). Both
 versions run the same rounds, in turns of some milliseconds, so that both meet the same state of the machine.
 That is repeated with a fixed number of pairs of new processes, and `bench.paired` judges the ratios.
 """

@@ -48,10 +48,10 @@ SECTIONS: Final = (*PERFORMANCE_SECTIONS, "documents", "search")
 README: Final = "README.md"
 PAGES: Final = (
     README,
-    "docs/reference/performance.md",
-    "docs/get-started/comparison.md",
-    "docs/guides/json.md",
-    "docs/guides/search.md",
+    "docs/performance.md",
+    "docs/comparison.md",
+    "docs/json-and-bloom.md",
+    "ironkv/modules/search/README.md",
 )
 LATENCY_PLOT: Final = "docs/images/latency.svg"
 RECOMMENDED: Final = {

@@ -151,7 +151,7 @@ STYLES: Final = {
 }
 """ioredis, Lettuce and StackExchange.Redis multiplex by themselves.
 
-The goals are values that IronKV has reached. docs/decisions/0021-python.md says why there is no higher goal.
+The goals are values that IronKV has reached. design/costs-and-memory.md says why there is no higher goal.
 """
 WORST: Final = Goal("leader's CPU time to redis: worst application", 14.3)
 

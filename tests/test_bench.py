@@ -74,7 +74,7 @@ def test_every_option_is_measured() -> None:
 
 def test_at_most_ten_exceptions_are_allowed_and_documented() -> None:
     names = {case.exception for case in commands.cases()} - {""}
-    page = (ROOT / "docs/reference/performance.md").read_text()
+    page = (ROOT / "docs/performance.md").read_text()
     assert len(names) <= 10
     assert [name for name in names if f"| {name} |" not in page] == []
 

@@ -20,18 +20,19 @@ PACKAGE = ROOT / "ironkv"
 PACKAGES = "|".join(file.parent.name for file in PACKAGE.glob("*/__init__.py"))
 """Pattern for the name of a top-level package."""
 DESIGNS = sorted(PACKAGE.glob("modules/*/DESIGN.md"))
-TESTING = "".join((ROOT / "docs" / "internals" / page).read_text() for page in ("testing.md", "pairs.md"))
+PAGES = [*ROOT.glob("docs/*.md"), *ROOT.glob("design/*.md"), *PACKAGE.glob("modules/*/*.md")]
+TESTING = (ROOT / "design" / "testing.md").read_text()
 
 
 @pytest.mark.parametrize("page", reference.PAGES)
 def test_generated_page_is_current(page: str) -> None:
     if (reference.REFERENCE / page).read_text() != reference.text_of(page):
-        pytest.fail(f"docs/reference/{page} is out of date: run tools/reference")
+        pytest.fail(f"docs/{page} is out of date: run tools/reference")
 
 
 def shown_to_users(pattern: str) -> list[tuple[str, str]]:
     """Return each match in the documents, the package and the files for deployment, behind its path."""
-    files = [*ROOT.glob("*.md"), *PACKAGE.rglob("*.py"), *(ROOT / "docs").rglob("*.md"), *DESIGNS]
+    files = [*ROOT.glob("*.md"), *PACKAGE.rglob("*.py"), *PAGES]
     files += [path for part in ("config", "deploy") for path in (ROOT / part).rglob("*") if path.is_file()]
     return [
         (str(file.relative_to(ROOT)), found)
@@ -42,8 +43,22 @@ def shown_to_users(pattern: str) -> list[tuple[str, str]]:
 
 def test_named_documents_and_tools_exist() -> None:
     """Messages and comments name pages, too, where the build of the site cannot check them."""
-    named = shown_to_users(r"(?<![\w/])(docs/[\w/-]+\.md|tools/\w+(?=`))")
+    named = shown_to_users(r"(?<![\w/])((?:docs|design|ironkv)/[\w/-]+\.md|tools/\w+(?=`))")
     assert not [(file, name) for file, name in named if not (ROOT / name).exists()]
+
+
+def anchors_of(page: Path) -> set[str]:
+    prose = re.sub(r"(?ms)^ *```.*?^ *```", "", page.read_text())
+    headings = re.findall(r"(?m)^#+ (.*)", prose)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_named_sections_exist() -> None:
+    named = shown_to_users(r"(?<![\w/])(?:docs|design|ironkv)/[\w/-]+\.md#[\w-]+")
+    places = [(file, *name.split("#")) for file, name in named]
+    assert not [
+        (file, page, anchor) for file, page, anchor in places if anchor not in anchors_of(ROOT / page)
+    ]
 
 
 def test_nothing_installs_the_bare_name() -> None:
@@ -78,7 +93,7 @@ def test_named_tests_exist() -> None:
 def quoted_names() -> Iterator[tuple[Path, str]]:
     """Yield each word in backticks in the package and the documents, with its file."""
     files = [file for file in ROOT.glob("*.md") if file.name != "CHANGELOG.md"]  # it names what is gone
-    files += [*(ROOT / "docs").rglob("*.md"), *PACKAGE.rglob("*.py"), *DESIGNS]
+    files += [*PAGES, *PACKAGE.rglob("*.py")]
     files += [file for part in ("bench", "tools") for file in (ROOT / part).rglob("*.py")]
     for file in files:
         yield from ((file, name) for name in re.findall(r"`([\w./:]+)`", file.read_text()))
@@ -123,6 +138,9 @@ def test_named_source_files_exist() -> None:
 
 
 def test_first_pages_do_not_lead_to_experimental_features() -> None:
-    experimental = r"\]\([\w./-]*\b(?:shards|search|queries|aggregations|agent)\.md"
-    for page in (ROOT / "README.md", ROOT / "docs/index.md", *(ROOT / "docs/get-started").glob("*.md")):
-        assert not re.findall(experimental, page.read_text()), page
+    experimental = r"\]\([\w./-]*\b(?:shards|search)/README\.md"
+    for page in (
+        "README.md",
+        *(f"docs/{name}.md" for name in ("index", "quick-start", "how-it-works", "comparison")),
+    ):
+        assert not re.findall(experimental, (ROOT / page).read_text()), page

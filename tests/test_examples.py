@@ -1,4 +1,4 @@
-"""The shell examples of the README and of docs/get-started/, run in a new folder as a reader runs them.
+"""The shell examples of the README and of the first pages, run in a new folder as a reader runs them.
 
 Each command must succeed, unless the page shows a line of its output that begins with `!` or `✗`. Replies of
 redis-cli and of Python programs must be those on the page, except for times.
@@ -50,23 +50,23 @@ def examples(text: str) -> Iterator[tuple[str, str]]:
             yield from (each.partition("\n")[::2] for each in re.split(r"(?m)^\$ ", block)[1:])
 
 
-AGENT = "docs/guides/agent.md"
-PAGES = [
-    page.relative_to(ROOT).as_posix()
-    for page in (ROOT / "README.md", *sorted((ROOT / "docs" / "get-started").glob("*.md")), ROOT / AGENT)
-    if any(examples(page.read_text()))
-]
-READING_ORDER = [
-    "README.md",
-    *(f"docs/get-started/{name}.md" for name in ("index", "python-tests", "cluster")),
-    AGENT,
-]
-GUIDES = [f"docs/guides/{name}.md" for name in ("json", "search", "bloom-filters", "change-feed")]
+SEARCH = "ironkv/modules/search/README.md"
+AGENT = f"{SEARCH}#Give an agent a memory"
+PAGES = ["README.md", "docs/quick-start.md", "docs/testing.md", AGENT]
+"""In the order in which a new user reads them."""
+GUIDES = ["docs/json-and-bloom.md", SEARCH, "docs/change-feed.md"]
 """Guides whose examples need only a server. Readers try them on the cluster of the tutorial."""
 
 
+def text_of(page: str) -> str:
+    """Return a page. The tutorial at the end of the page on search counts as a page of its own."""
+    path, _, heading = page.partition("#")
+    before, _, tutorial = (ROOT / path).read_text().partition(f"## {AGENT.partition('#')[2]}\n")
+    return tutorial if heading else before
+
+
 def installs_packages(page: str) -> bool:
-    return any(command.startswith("pip install") for command, _ in examples((ROOT / page).read_text()))
+    return any(command.startswith("pip install") for command, _ in examples(text_of(page)))
 
 
 def with_ports_from(port: int, text: str) -> str:
@@ -142,7 +142,9 @@ class Terminal:
             readme = recording.prepare_checkout(self.folder, port)
             self.follow(f"```bash\n{recording.START}\n```\n{readme}")
         else:
-            self.follow(with_ports_from(port, (ROOT / page).read_text()))
+            # Before this section, the reader ends the single server.
+            for part in with_ports_from(port, text_of(page)).split("\n## Run a cluster\n"):
+                self.follow(part)
 
     def follow(self, text: str) -> None:
         """Run the examples of a page, and check their output. Then end its servers, as Ctrl-C would."""
@@ -188,18 +190,17 @@ def test_examples_work_as_shown(page: str, tmp_path: Path) -> None:
 @pytest.mark.system
 @pytest.mark.parametrize("with_packages", [False, pytest.param(True, marks=pytest.mark.nightly)])
 def test_examples_work_in_a_readers_order_on_one_cluster(with_packages: bool, tmp_path: Path) -> None:
-    assert {*PAGES} <= {*READING_ORDER}
     port = port_for_a_cluster()
     with contextlib.closing(Terminal(tmp_path)) as terminal:
         if with_packages:
             terminal.enter_new_environment()
             assert terminal.run("pip install pytest redis").returncode == 0
-        for page in READING_ORDER:
+        for page in PAGES:
             if with_packages or not installs_packages(page):
                 terminal.follow_page(page, port)
         assert terminal.run("ironkv cluster start --dir demo").returncode == 0
         for page in GUIDES:
-            text = re.sub("(?m)^    ", "", (ROOT / page).read_text())  # blocks within a numbered list
+            text = re.sub("(?m)^    ", "", text_of(page))  # blocks within a numbered list
             terminal.follow(text.replace("redis-cli ", f"redis-cli -p {port + PROXY_ABOVE} "))
 
 

@@ -31,5 +31,6 @@ def test_each_page_and_unit_is_installed_under_its_path_in_the_repository() -> N
         for file in ROOT.glob(pattern)
     }
     assert all(ROOT / path == file for path, file in installed.items())
-    needed = ("docs/**/*.md", "deploy/systemd/*", "deploy/prometheus/*", "deploy/grafana/*")
+    pages = ("docs/*.md", "design/*.md", "ironkv/modules/*/README.md")
+    needed = (*pages, "deploy/systemd/*", "deploy/prometheus/*", "deploy/grafana/*")
     assert {file for pattern in needed for file in ROOT.glob(pattern)} <= {*installed.values()}

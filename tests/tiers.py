@@ -1,6 +1,6 @@
 """The tiers of tests, and the guard that keeps a logic test away from the outside world.
 
-A test's tier says what the test depends on (docs/internals/testing.md):
+A test's tier says what the test depends on (design/testing.md):
 
     logic    no mark. Nothing but the injected clock and files in a temporary directory
     lint     the source and the documents

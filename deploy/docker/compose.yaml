@@ -7,14 +7,14 @@
 # The application's URL is redis://:PASSWORD@127.0.0.1:6379. That is the proxy, which hides failovers. Web processes use its
 # port 6380, on which requests fail in an outage instead of waiting. If Redis runs on this machine, add
 # IRONKV_PROXY_PORT=6390 to .env. IRONKV_FAIL_FAST_PORT changes the second port. An application in a container joins the
-# network ironkv_default, and connects to redis://:PASSWORD@ironkv:6379 (docs/guides/install.md#containers).
+# network ironkv_default, and connects to redis://:PASSWORD@ironkv:6379 (docs/install.md#containers).
 #
 # The nodes have the ports 7000, 7002 and 7004 on this host, and 8379, 8381 and 8383 for HTTP. The
 # console asks for the token. `--profile monitoring` adds Prometheus on 9090 and Grafana on 3000 (user admin), with the
 # dashboard of deploy/grafana and the alerts of deploy/prometheus.
 #
 # The nodes upload every write to the volume `archive`. This lets you undo a mistake, but not the loss of this machine.
-# To upload to a bucket, add IRONKV_ARCHIVE_URL=s3://BUCKET/PREFIX and the AWS_ variables below to .env (docs/guides/archive.md).
+# To upload to a bucket, add IRONKV_ARCHIVE_URL=s3://BUCKET/PREFIX and the AWS_ variables below to .env (docs/backup.md).
 #   docker compose -f deploy/docker/compose.yaml run --rm ctl archive list file:///archive
 name: ironkv
 

@@ -1,4 +1,4 @@
-# Alert rules for IronKV: docs/guides/monitoring.md#alerts. ironkv-alerts-test.yml tests them.
+# Alert rules for IronKV: docs/monitoring.md#alerts. ironkv-alerts-test.yml tests them.
 #
 # Only the age of a backup has its threshold here. Each node runs the checks of `ironkv doctor` for the whole cluster, and exports their
 # findings. So the alerts agree with the doctor and the console, and cover the checks of later versions, too.

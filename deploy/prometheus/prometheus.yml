@@ -1,4 +1,4 @@
-# Prometheus for a cluster with TLS, as `ironkv init` sets it up (docs/guides/production.md).
+# Prometheus for a cluster with TLS, as `ironkv init` sets it up (docs/production.md).
 # File names are relative to this file. For the cluster of start_cluster.sh, use local-cluster.yml.
 global:
   scrape_interval: 10s

@@ -1,6 +1,6 @@
 """Location of the pages to which messages refer.
 
-A message names a page by its path in the repository, such as `docs/guides/repair.md#a-full-disk`. The wheel
+A message names a page by its path in the repository, such as `docs/repair.md#a-full-disk`. The wheel
 installs the pages with the same paths below `share/ironkv` (pyproject.toml).
 """
 
@@ -31,4 +31,6 @@ def with_full_paths(message: str, package: Path = PACKAGE) -> str:
     folder = installed_folder(package)
     if folder is None:
         return message
-    return re.sub(r"(?<![\w/])docs/[\w/-]+\.md", lambda page: str(folder / page[0]), message)
+    return re.sub(
+        r"(?<![\w/])(?:docs|ironkv/modules)/[\w/-]+\.md", lambda page: str(folder / page[0]), message
+    )

@@ -18,7 +18,7 @@ Every module has the same layout, and leaves out what it does not need:
 
 Unlike Redis modules, these are not plug-ins, and no setting turns one off. The reason is that any log entry
 may use a module's commands, and every replica and every offline tool must be able to apply it. See
-docs/decisions/0067-modules.md and docs/internals/recipes.md.
+design/requests.md and design/recipes.md.
 """
 
 NAMES: tuple[str, ...] = ("json", "search", "feeds", "shards", "archive", "migration", "bloom")

@@ -8,7 +8,7 @@ copy would redirect its staging clients to production.
 
 Only the operator knows whether the node was moved. So the node waits, and connects to nobody. The operator
 confirms a move with `ironkv members add`. The members then connect to the new address, which ends the wait.
-The members are never told a copy's address, so a copy keeps waiting (docs/decisions/0071-copies.md). If all
+The members are never told a copy's address, so a copy keeps waiting (design/raft-and-disks.md). If all
 members have moved, the operator confirms that with `ironkv relocate` instead
 (`replication.members.relocation`).
 """
@@ -126,7 +126,7 @@ class AddressCheck:
             f"address {self._address}. {HOW_TO_RELOCATE}. If the cluster still has a leader, run `ironkv "
             f"members add {node} {own.host} {own.port} {own.cluster_port} --host LEADER` instead. If this "
             "node runs on a copy of the data directory, do neither, because that would disrupt the original "
-            "cluster (docs/guides/members.md#copy-a-cluster)"
+            "cluster (docs/members.md#copy-a-cluster)"
         )
         if self._group.keyspace.slot_ownership is not None:
             self._group.waits_for_operator += ". If other shards have moved too, read that guide first"

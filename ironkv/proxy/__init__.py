@@ -6,7 +6,7 @@ one group at a time. A group that contains writes gets a number in the proxy's *
 in which the cluster stores the group's replies. After a failover, the proxy *resumes* the group: it asks the
 next leader which requests have taken effect, and sends only the others again.
 
-docs/internals/proxy.md shows the structure, and follows a pipeline and a subscriber through a failover. Read
+design/failover.md shows the structure, and follows a pipeline and a subscriber through a failover. Read
 the code in this order:
 
     client/    what the proxy does for one client; start with `client.client` and `client.backend`

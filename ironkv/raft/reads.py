@@ -31,7 +31,7 @@ LEASE_FRACTION: Final = 0.8
 The lease must expire before the followers are willing to vote again, even if the leader's clock is slow and
 theirs are fast. With clock rates of 1-r and 1+r, that requires LEASE_FRACTION / (1-r) < 1 / (1+r), so 0.8
 tolerates r = 11 %. In practice, NTP changes the rate of CLOCK_BOOTTIME by at most 0.05 %. Leases are not safe
-with a clock that stops while the machine is suspended (docs/decisions/0003-reads-and-time.md).
+with a clock that stops while the machine is suspended (design/raft-and-disks.md).
 """
 
 

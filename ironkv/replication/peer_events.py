@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 OTHER_CLUSTER: Final = (
     "it belongs to another cluster of the same name. Keep the cluster that has the data, see "
-    "docs/guides/members.md, `Two clusters of one name`"
+    "docs/members.md, `Two clusters of one name`"
 )
 
 

@@ -1,6 +1,6 @@
 """Scheduler: runs a node's callbacks on the event loop, and decides what an exception in them means.
 
-There are two kinds of work (docs/decisions/0026-faults-of-a-node.md):
+There are two kinds of work (design/faults-of-a-node.md):
 
     guarded     Work that applies entries, drives the Raft core or writes to the disk. After an exception, the
                 state in memory may be inconsistent, so the process exits, and its supervisor restarts it.

@@ -13,7 +13,7 @@ gets an error instead of a third attempt. There are three refinements:
   running. The leader tells the sender when the command begins to wait.
 
 Only one party may retry a request, or their attempts would add up. So a follower does not forward requests
-that it has received from a proxy or from another node. Decision 32 in docs/decisions gives the reasons.
+that it has received from a proxy or from another node. design/failover.md gives the reasons.
 """
 
 from __future__ import annotations

@@ -17,9 +17,9 @@ from typing import Final
 
 from ironkv.errors import FatalError
 
-FULL_DISK_GUIDE: Final = "docs/guides/repair.md#a-full-disk"
-GUIDE: Final = "docs/guides/repair.md#a-node-whose-disk-is-lost-or-damaged"
-UPGRADE_GUIDE: Final = "docs/guides/repair.md#a-write-fails-during-an-upgrade"
+FULL_DISK_GUIDE: Final = "docs/repair.md#a-full-disk"
+GUIDE: Final = "docs/repair.md#a-node-whose-disk-is-lost-or-damaged"
+UPGRADE_GUIDE: Final = "docs/repair.md#a-write-fails-during-an-upgrade"
 KEEP_DIRECTORY: Final = f"Nothing was changed. Keep the data directory, and see {GUIDE}"
 """Advice that is safe for any node. Use it where the path of the data directory is not known."""
 
@@ -75,4 +75,4 @@ def how_to_skip(directory: Path) -> str:
         steps = "stop the server, copy its data directory"
     else:
         steps = "and it affects every node, stop all of them, copy their data directories"
-    return f"{steps}, and skip the entry, which loses its writes (docs/guides/repair.md): {command}"
+    return f"{steps}, and skip the entry, which loses its writes (docs/repair.md): {command}"

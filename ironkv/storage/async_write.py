@@ -3,7 +3,7 @@
 This uses Linux's asynchronous I/O (io_submit(2)) on a file that is opened with O_DIRECT and O_DSYNC. When the
 data is on the disk, the kernel signals an eventfd, which the event loop watches. Writing in a thread instead
 would cost five context switches, and compete with the event loop for the GIL
-(docs/decisions/0005-journal-and-snapshots.md).
+(design/raft-and-disks.md).
 
 The system calls are made through ctypes, because libc has no wrappers for them. The library caio has
 wrappers, but they cannot write from aligned memory, which O_DIRECT requires.

@@ -1,7 +1,7 @@
 """Data directory: used by one process at a time, and by one node of one cluster for its whole life.
 
 The file `identity` says whose directory it is, and is written before anything else. The log is in `journal/`,
-and the snapshots are in `snapshots/`. docs/internals/data-format.md lists all files.
+and the snapshots are in `snapshots/`. design/data-format.md lists all files.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 FILE: Final = "undo-point"
-UNDO_GUIDE: Final = "docs/guides/undo.md"
+UNDO_GUIDE: Final = "docs/undo.md"
 
 
 class KeptFlush(msgspec.Struct, frozen=True):

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 DATA_SHARE: Final = 0.5
-"""Fraction of a node's memory for the data plus the empty process (decision 69 in docs/decisions).
+"""Fraction of a node's memory for the data plus the empty process (design/costs-and-memory.md).
 
 The rest is kept free for operations whose memory depends on the size of the data, however small the request
 is. For example, one SADD can make a full hash table double, and the new table can be as large as the whole

@@ -3,7 +3,7 @@
 Suppose that the timer which refills the scripts' time budget raises an exception. The data is intact, so the
 node keeps serving, but no script ever runs again. Nobody can tell what an exception has left half done. So
 the process remembers its first internal error, and the health checks report that error until an operator
-restarts the process (docs/decisions/0026-faults-of-a-node.md).
+restarts the process (design/faults-of-a-node.md).
 """
 
 from __future__ import annotations

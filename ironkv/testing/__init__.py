@@ -6,7 +6,7 @@
         cluster.kill_leader()
 
 No node outlives the process that started it (`watchdog`). `ironkv.pytest_plugin` offers both as fixtures.
-docs/guides/testing.md is the guide.
+docs/testing.md is the guide.
 """
 
 from ironkv.admin.local.cluster import TIMEOUT, NeverHappened, NodeSet, Sections, wait_for

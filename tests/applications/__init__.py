@@ -10,10 +10,10 @@
     campaign        the cluster, the proxy and the kills
     growth          two proxies, and kills on the way from no shards to three and back
     plain_clients   clients without a library, which check each reply and measure the pauses
-    products        Gitea, Traefik and the others of docs/guides/applications.md, for their nightly test
+    products        Gitea, Traefik and the others of docs/clients.md, for their nightly test
     programs/       the least code that uses each library
 
-The table (docs/reference/applications-under-faults.md) adds these:
+The table (docs/under-faults.md) adds these:
 
     workloads       its columns: the load of each application, and the settings from the guides
     faults          its rows: each fault of a cluster, and the nearest fault of Redis

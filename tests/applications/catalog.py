@@ -53,19 +53,19 @@ JOB_QUEUES: Final = IN_SUITE | {
 
 
 def section_of(page: str, heading: str) -> str:
-    """Return the text below a heading of a page in docs/guides."""
-    text = (ROOT / "docs" / "guides" / page).read_text()
+    """Return the text below a heading of a page in docs/."""
+    text = (ROOT / "docs" / page).read_text()
     return text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
 
 
 def code_of(page: str, heading: str) -> list[str]:
-    """Return the blocks of code below a heading of a page in docs/guides."""
+    """Return the blocks of code below a heading of a page in docs/."""
     return re.findall(r"^```\w+\n(.*?)^```", section_of(page, heading), re.MULTILINE | re.DOTALL)
 
 
 def advice_for(subject: str) -> str:
-    """Return the sections of docs/guides/celery.md whose headings begin with `subject`, such as `RQ`."""
-    text = (ROOT / "docs" / "guides" / "celery.md").read_text()
+    """Return the sections of docs/job-queues.md whose headings begin with `subject`, such as `RQ`."""
+    text = (ROOT / "docs" / "job-queues.md").read_text()
     return "".join(re.findall(rf"^### {subject}\b.*?(?=^##|\Z)", text, re.MULTILINE | re.DOTALL))
 
 
@@ -99,7 +99,7 @@ FROM_GUIDES: Final = {
     "RQ-guide": IN_SUITE["RQ"]._replace(environment={"SETTINGS": settings_for("RQ")}),
     "Django-guide": Application((sys.executable, "django_site.py"), (), {"SETTINGS": _OF_DJANGO}),
 }
-"""Applications with the settings of celery.md, django.md and nodejs.md in docs/guides."""
+"""Applications with the settings of job-queues.md, django.md and nodejs.md in docs/."""
 ALL: Final = {
     **JOB_QUEUES,
     **FROM_GUIDES,
@@ -117,7 +117,7 @@ WITH_SHARDS: Final = {
     "Django": Application((sys.executable, "django_caches.py", "own"), environment=REMEDIES),
     "django-redis": Application((sys.executable, "django_caches.py", "django-redis"), environment=REMEDIES),
 }
-"""Applications that qualify for shards, with the remedies of docs/guides/shards.md."""
+"""Applications that qualify for shards, with the remedies of ironkv/modules/shards/README.md."""
 
 
 def install() -> None:

@@ -1,4 +1,4 @@
-"""The products of docs/guides/applications.md: their installation, their settings, and work under kills."""
+"""The products of docs/clients.md: their installation, their settings, and work under kills."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests import leader_loss
 from tests.applications.catalog import OWN, PROGRAMS, ROOT
 from tests.programs import Program
 
-PAGE: Final = ROOT / "docs" / "guides" / "applications.md"
+PAGE: Final = ROOT / "docs" / "clients.md"
 MICROMAMBA: Final = Program("micromamba", "https://mamba.readthedocs.io")
 PATIENCE_S: Final = 180.0
 

@@ -1,4 +1,4 @@
-"""What the tests of the sites in docs/guides/django.md and docs/guides/nodejs.md share."""
+"""What the tests of the sites in docs/django.md and docs/nodejs.md share."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Run every application through every fault, on IronKV and on Redis, and judge each cell.
 
-docs/reference/applications-under-faults.md has the rules. The exit status is 1 if a cell is red or a fault
+docs/under-faults.md has the rules. The exit status is 1 if a cell is red or a fault
 could not be run, and 2 if a program is missing. The faults of the network need root.
 """
 
@@ -29,7 +29,7 @@ from tests.applications.verdict import BYSTANDER, Row
 from tests.applications.workloads import GUIDE, SETTINGS, WORKLOADS
 
 COMMAND: Final = "python -m tests.applications.table"
-PAGE: Final = ROOT / "docs" / "reference" / "applications-under-faults.md"
+PAGE: Final = ROOT / "docs" / "under-faults.md"
 
 
 def _arguments() -> argparse.Namespace:

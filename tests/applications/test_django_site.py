@@ -1,4 +1,4 @@
-"""The site of docs/guides/django.md, with all its processes, through a failover and an outage.
+"""The site of docs/django.md, with all its processes, through a failover and an outage.
 
 The test installs the page's packages in build/applications/django, and builds the project as the page says.
 programs/shop has what a reader would write: pages, tasks and a consumer.

@@ -1,4 +1,4 @@
-"""The application of docs/guides/nodejs.md, with all its processes, through the faults that it names.
+"""The application of docs/nodejs.md, with all its processes, through the faults that it names.
 
 Each test runs with ioredis and with node-redis. It installs the page's packages for only that library in
 build/applications, and saves the page's three files.

@@ -1,4 +1,4 @@
-"""The products of docs/guides/applications.md, unmodified behind the proxy, while the leader is killed.
+"""The products of docs/clients.md, unmodified behind the proxy, while the leader is killed.
 
 The first run installs each product in build/applications. A test adds only settings that do not concern
 IronKV, such as ports and paths.

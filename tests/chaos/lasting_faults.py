@@ -329,7 +329,7 @@ def _must_reach_majority(site: Site, name: str, client: redis.Redis) -> None:
 
 @lasting
 def isolated_node(site: Site) -> None:
-    """Cut the leader off from the other nodes. Its clients, set up by docs/guides/connect.md, must leave."""
+    """Cut the leader off from the other nodes. Its clients, set up by docs/clients.md, must leave."""
     sick = site.leader()
     others = [node for node in site.nodes if node is not sick]
 

@@ -81,7 +81,8 @@ def test_no_example_takes_the_port_of_django(monkeypatch: pytest.MonkeyPatch) ->
     """`--port 7000` would give the proxy port 8000, and `manage.py runserver` could not start."""
     take(monkeypatch, [])
     root = Path(__file__).resolve().parents[2]
-    files = [root / "README.md", *root.glob("docs/**/*.md"), *root.glob("ironkv/cli/**/*.py")]
+    files = [root / "README.md", *root.glob("docs/*.md"), *root.glob("ironkv/modules/*/README.md")]
+    files += root.glob("ironkv/cli/**/*.py")
     examples = [line for file in files for line in re.findall(r"cluster start -[^`#\n]*", file.read_text())]
     assert any("--port" in example for example in examples)
     for example in examples:

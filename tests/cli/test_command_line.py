@@ -144,7 +144,7 @@ def test_the_removed_programs_are_named_nowhere() -> None:
         "*.sh",
         "*.py",
         "*.yml",
-        *(f"{each}/**/*" for each in ("ironkv", "docs", "deploy", "config", "tools")),
+        *(f"{each}/**/*" for each in ("ironkv", "docs", "design", "deploy", "config", "tools")),
     )
     found = [
         f"{path}: {match[0]}"
@@ -158,7 +158,7 @@ def test_the_removed_programs_are_named_nowhere() -> None:
 def shown_lines() -> Iterator[str]:
     """Yield the command lines in the code blocks of the documents, and in the examples of the help."""
     blocks = [parser.epilog or "" for parser in PARSERS.values()]
-    for _, text in texts("*.md", "docs/**/*.md"):
+    for _, text in texts("*.md", "docs/*.md", "design/*.md", "ironkv/modules/*/README.md"):
         blocks += re.findall(r"^ *```(?:bash|console|sh)\n(.*?)```", text, re.MULTILINE | re.DOTALL)
     for block in blocks:
         start = r"(?:^ *(?:\$ )?|&& |\| |until )ironkv (?=[-a-z])(?![a-z ]+: )"

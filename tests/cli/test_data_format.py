@@ -1,4 +1,4 @@
-"""Independent reader of data directories, written from docs/internals/data-format.md alone."""
+"""Independent reader of data directories, written from design/data-format.md alone."""
 
 from __future__ import annotations
 

@@ -290,7 +290,7 @@ def test_damaged_directory_is_an_error_and_not_a_failing_entry(builder: Builder)
 def test_cluster_runs_again_after_all_nodes_skip_the_entry(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The test follows docs/guides/repair.md, with the command that the nodes' logs show."""
+    """The test follows docs/repair.md, with the command that the nodes' logs show."""
     with Cluster(parent=tmp_path) as cluster:
         cluster.write("SET", "before", "1")
         cluster.wait_until_level()

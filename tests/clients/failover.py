@@ -1,6 +1,6 @@
 """Client libraries that write while the leader changes: how long they pause, and which errors they report.
 
-`python -m tests.clients.failover [MODE …]` measures what docs/reference/clients.md says about them.
+`python -m tests.clients.failover [MODE …]` measures what docs/clients.md says about them.
 """
 
 from __future__ import annotations

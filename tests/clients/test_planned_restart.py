@@ -16,7 +16,7 @@ from tests.write_load import REST_S
 
 HOSTS = [f"127.0.0.{number}" for number in (1, 2, 3)]
 PAUSE_MAX_S = 2.0
-"""Tests run beside each other. docs/reference/performance.md has the measured pause."""
+"""Tests run beside each other. docs/performance.md has the measured pause."""
 
 
 @pytest.fixture(scope="module")
@@ -68,7 +68,7 @@ class Counted:
 
 
 def restart_all(cluster: NodeSet, counted: Counted) -> None:
-    """Restart the nodes as docs/guides/upgrade.md says: each one once the last one is up to date again."""
+    """Restart the nodes as docs/upgrade.md says: each one once the last one is up to date again."""
     for node in cluster.nodes:
         counted.wait_for_more()
         assert node.stop()

@@ -1,4 +1,4 @@
-"""The rolling restart and the upgrade of docs/guides/upgrade.md, run verbatim under load."""
+"""The rolling restart and the upgrade of docs/upgrade.md, run verbatim under load."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ if command[1] in ("start", "restart"):
 
 
 def procedure(heading: str) -> str:
-    text = (ROOT / "docs" / "guides" / "upgrade.md").read_text()
+    text = (ROOT / "docs" / "upgrade.md").read_text()
     (block,) = re.findall(rf"## {heading}.*?```bash\n(.*?)```", text, re.DOTALL)
     return str(block)
 

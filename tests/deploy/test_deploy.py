@@ -192,7 +192,7 @@ def test_cleaning_one_systemd_unit_deletes_no_data_of_other_nodes() -> None:
 @pytest.mark.system
 def test_shards_guide_puts_three_shards_on_three_machines(tmp_path: Path) -> None:
     """The guide's commands run with another directory, and the unit's command line reads their files."""
-    guide = (ROOT / "docs" / "guides" / "shards.md").read_text()
+    guide = (ROOT / "ironkv" / "modules" / "shards" / "README.md").read_text()
     (block,) = re.findall(r"^    for shard in .*?^    done$", guide, re.MULTILINE | re.DOTALL)
     script = textwrap.dedent(block).replace("-g ironkv ", "").replace("systemctl enable --now", "echo")
     (command,) = re.findall(r"^ExecStart=\S+ (.+)", UNIT.read_text(), re.MULTILINE)

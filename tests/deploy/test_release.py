@@ -172,7 +172,7 @@ def test_wheel_has_the_pages_units_and_rules(installed: Path, tmp_path: Path) ->
     folder = installed.parent / "share" / "ironkv"
     assert str(folder) in run(installed / "ironkv", "--help", cwd=tmp_path)
     for name in (
-        "docs/guides/repair.md",
+        "docs/repair.md",
         "deploy/systemd/ironkv@.service",
         "deploy/prometheus/prometheus.yml",
     ):
@@ -198,7 +198,7 @@ def test_examples_of_the_readme_work_with_the_wheel(installed: Path, tmp_path: P
     readme = recording.prepare_checkout(tmp_path, port_for_a_cluster())
     (installed / "redis-cli").symlink_to(ANY_REDIS.require().program("cli"))
     recording.record(readme, tmp_path, installed)  # it checks that the client counts through the failover
-    page = (ROOT / "docs/get-started/python-tests.md").read_text()
+    page = (ROOT / "docs/testing.md").read_text()
     example, *_ = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     (tmp_path / "test_example.py").write_text(example)
     run(installed / "python", "-m", "pytest", "test_example.py", cwd=tmp_path)

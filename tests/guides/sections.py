@@ -19,7 +19,8 @@ from pathlib import Path
 
 from ironkv.testing import surroundings
 
-GUIDES = Path(__file__).resolve().parents[2] / "docs" / "guides"
+GUIDES = Path(__file__).resolve().parents[2] / "docs"
+SHARDS = "../ironkv/modules/shards/README.md"
 _CODE = re.compile(r"^ *```(\w*)\n(.*?)^ *```|`([^`]+)`", re.MULTILINE | re.DOTALL)
 
 Values = Mapping[str, object]

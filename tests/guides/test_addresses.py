@@ -1,4 +1,4 @@
-"""The sections of docs/guides/members.md about new addresses and copies."""
+"""The sections of docs/members.md about new addresses and copies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The remedy of docs/guides/repair.md for a cluster whose time is ahead."""
+"""The remedy of docs/repair.md for a cluster whose time is ahead."""
 
 from __future__ import annotations
 

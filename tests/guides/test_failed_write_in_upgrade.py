@@ -11,7 +11,7 @@ import pytest
 pytestmark = pytest.mark.system
 
 SECTION = "A write fails during an upgrade"
-PAGE = Path(__file__).parents[2] / "docs/guides/repair.md"
+PAGE = Path(__file__).parents[2] / "docs/repair.md"
 
 
 @pytest.mark.parametrize(

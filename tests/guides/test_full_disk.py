@@ -1,4 +1,4 @@
-"""The remedies for a full disk in docs/guides/repair.md, and the limit of planning.md, on small disks."""
+"""The remedies for a full disk in docs/repair.md, and the limit of planning.md, on small disks."""
 
 from __future__ import annotations
 

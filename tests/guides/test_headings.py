@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import takewhile
 from pathlib import Path
 
 import pytest
@@ -23,10 +24,13 @@ WITHOUT_COMMANDS = {
     "Flushed data stays on the disk",
 }
 """Sections that only explain or introduce, or whose tests take their commands from other sections."""
+RULES = "Access control"
+"""From this heading on, security.md has rules and no procedures."""
 
 
 @pytest.mark.parametrize("page", ["repair.md", "undo.md", "members.md", "security.md"])
 def test_each_section_is_named_by_a_test(page: str) -> None:
     this = Path(__file__)
     code = "".join(file.read_text() for file in this.parent.glob("*.py") if file != this)
-    assert {heading for heading in sections_of(page) if f'"{heading}"' not in code} <= WITHOUT_COMMANDS
+    guide = takewhile(lambda heading: heading != RULES, sections_of(page))
+    assert {heading for heading in guide if f'"{heading}"' not in code} <= WITHOUT_COMMANDS

@@ -1,4 +1,4 @@
-"""The procedures of docs/guides/members.md. Those about addresses are in `test_addresses`."""
+"""The procedures of docs/members.md. Those about addresses are in `test_addresses`."""
 
 from __future__ import annotations
 

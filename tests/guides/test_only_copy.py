@@ -1,4 +1,4 @@
-"""The section of docs/guides/repair.md on a damaged only copy."""
+"""The section of docs/repair.md on a damaged only copy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The remedies of docs/guides/repair.md for a cluster without shards."""
+"""The remedies of docs/repair.md for a cluster without shards."""
 
 from __future__ import annotations
 
@@ -162,7 +162,7 @@ def test_when_a_majority_is_lost_for_good(cluster: Cluster, name: str, differs: 
         lost.kill()
     wait_for(lambda: cluster.leader() is None, "no node leads")
     found = " ".join(shell(f"ironkv doctor -p {node.port}", cluster.directory, status=2).split())
-    assert "see docs/guides/repair.md" in found
+    assert "see docs/repair.md" in found
     assert "relocate" not in found, "settings that lack a replacement are no sign of a move"
     node.kill()
     if differs:

@@ -1,4 +1,4 @@
-"""The remedies for shards in docs/guides/shards.md and members.md, on two shards that each have a history."""
+"""The remedies for shards in their guide and in members.md, on two shards that each have a history."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ironkv.admin.local.nodes import NodeFileSettings
 from ironkv.testing import Cluster, ShardedCluster, free_ports, wait_for
 from tests.guides.by_hand import move_away, name_all_nodes, set_cluster, start_as_printed
 from tests.guides.history import COMMAND, SETTINGS, assert_has_all_data, give_history
-from tests.guides.sections import Section
+from tests.guides.sections import SHARDS, Section
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 
@@ -37,7 +37,7 @@ def sharded(tmp_path: Path) -> Iterator[ShardedCluster]:
         for name, shard in running.shards.items():
             give_history(shard, TAGS[name])
         running.wait_until_settled()
-        backup = Section("shards.md", "Back up and restore", tmp_path)
+        backup = Section(SHARDS, "Back up and restore", tmp_path)
         backup.run("ironkv backup monday", options=f"-p {running.nodes[0].port}")
         yield running
 
@@ -60,10 +60,10 @@ def test_a_shard_has_lost_all_its_disks_and_one_of_them_returns(
     old = [move_away(node.data_dir) for node in lost.nodes]
     wait_until_missed(sharded)
     port = sharded.nodes[0].port
-    section = Section("shards.md", "A shard has lost all its disks", tmp_path)
+    section = Section(SHARDS, "A shard has lost all its disks", tmp_path)
     assert "shard2" in section.run("ironkv doctor", options=f"-p {port}", status=2)
     into = {f"node{n}=new/{n}": f"{node.id}={node.data_dir}" for n, node in enumerate(lost.nodes, 4)}
-    Section("shards.md", "Restore one shard", tmp_path).run("ironkv restore", into, options=f"-p {port}")
+    Section(SHARDS, "Restore one shard", tmp_path).run("ironkv restore", into, options=f"-p {port}")
     name_all_nodes(lost)
     lost.start()
     assert_whole(sharded)
@@ -81,7 +81,7 @@ def test_a_shard_has_lost_all_its_disks_and_one_of_them_returns(
     assert_whole(sharded)
 
     lost.kill_all()
-    section = Section("shards.md", "A shard has stopped", tmp_path)
+    section = Section(SHARDS, "A shard has stopped", tmp_path)
     start_as_printed(lost, node, section.run("ironkv recover", {"DIR": stopped}, typed="NAME\n"))
     assert_has_all_data(lost, TAGS["shard2"])
 
@@ -90,7 +90,7 @@ def test_a_shard_has_lost_its_majority(sharded: ShardedCluster) -> None:
     lost = sharded.shards["shard2"]
     lost.kill_all()
     wait_until_missed(sharded)
-    section = Section("shards.md", "A shard has lost its majority", lost.directory)
+    section = Section(SHARDS, "A shard has lost its majority", lost.directory)
     address = f"127.0.0.1 -p {sharded.nodes[0].port}"
     start_as_printed(
         lost, lost["node3"], section.run("ironkv recover", {"10.0.1.1": address}, typed="shard2\n")
@@ -102,7 +102,7 @@ def test_a_shard_has_lost_its_majority(sharded: ShardedCluster) -> None:
 
 def restore_together(sharded: ShardedCluster, tmp_path: Path) -> None:
     """Make a new cluster from the folder `newest`, and start it."""
-    section = Section("shards.md", "The first shard is lost", tmp_path)
+    section = Section(SHARDS, "The first shard is lost", tmp_path)
     first, second = sharded.shards.values()
     values = {
         "--into shard1/node1=new/1": " ".join(f"--into shard1/{n.id}=new/shard1/{n.id}" for n in first.nodes),
@@ -125,7 +125,7 @@ def restore_together(sharded: ShardedCluster, tmp_path: Path) -> None:
 
 def test_the_first_shard_is_lost(sharded: ShardedCluster, tmp_path: Path) -> None:
     """The newest state of the second shard is that of a standby, as after the loss of a region."""
-    section = Section("shards.md", "The first shard is lost", tmp_path)
+    section = Section(SHARDS, "The first shard is lost", tmp_path)
     first, second = sharded.shards.values()
     second.write("SET", "{a}newer", "than the backup")
     second.nodes.append(second.newcomer("node4", second["node1"], {"standby": True}))
@@ -153,7 +153,7 @@ def relocate(shard: Cluster) -> None:
 
 
 def test_shards_change_their_addresses_one_at_a_time(sharded: ShardedCluster, tmp_path: Path) -> None:
-    section = Section("shards.md", "Operate shards", tmp_path)
+    section = Section(SHARDS, "Operate shards", tmp_path)
     for shard in sharded.shards.values():
         relocate(shard)
         shard.start()
@@ -185,7 +185,7 @@ def test_a_shard_that_was_set_back_gets_its_newest_volumes(
     sharded: ShardedCluster, name: str, slot: str, to: str, reason: str
 ) -> None:
     shard = sharded.shards[name]
-    assert reason in Section("shards.md", "A shard has stopped", shard.directory).text
+    assert reason in Section(SHARDS, "A shard has stopped", shard.directory).text
     data = shard.directory / "data"
     old = shard.directory / "old"
     shard.kill_all()

@@ -228,7 +228,7 @@ class NewUser(Operator):
 
     def run_the_sidecar_of_the_guide(self) -> None:
         """Start it in the namespace, which enforces the restricted Pod Security Standard."""
-        guide = (ROOT / "docs" / "guides" / "proxy.md").read_text()
+        guide = (ROOT / "docs" / "proxy.md").read_text()
         (text,) = re.findall(r"^initContainers:.*?(?=^```)", guide, re.MULTILINE | re.DOTALL)
         spec = yaml.safe_load(text.replace("ironkv.ironkv.svc", f"heir.{self.namespace}.svc"))
         application = {

@@ -1,4 +1,4 @@
-"""The steps of "On Kubernetes" in docs/guides/shards.md, while a client of Redis Cluster writes."""
+"""The steps of "On Kubernetes" in ironkv/modules/shards/README.md, while a client of Redis Cluster writes."""
 
 from __future__ import annotations
 

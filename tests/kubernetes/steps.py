@@ -1,4 +1,4 @@
-"""The steps of docs/guides/kubernetes.md, one after the other, while a client writes through the service."""
+"""The steps of docs/kubernetes.md, one after the other, while a client writes through the service."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The long run: upgrades and a rollback, an ordinary month in one hour, and then phases that allow errors.
 
-Three nodes of the previous version start in containers, with the settings of docs/guides/production.md and an
+Three nodes of the previous version start in containers, with the settings of docs/production.md and an
 archive. The applications use a proxy with default settings. The run then goes through these phases:
 
     versions           The nodes are upgraded one at a time under load, and the proxies follow. Then all go

@@ -317,7 +317,7 @@ class Visits(WebPart):
     """A counter. Unless a long script runs, a write that takes longer than a failover counts as an error."""
 
     WAIT_MAX_S: Final = 15
-    """From docs/reference/guarantees.md."""
+    """From docs/guarantees.md."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)

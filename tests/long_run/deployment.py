@@ -61,7 +61,7 @@ DEFAULT_OPENSSL: Final = {"OPENSSL_CONF": os.devnull}
 """Environment in which OpenSSL ignores the system's settings.
 
 Some systems prefer curves that make a handshake several times as costly. A leader with a quarter of a core
-then cannot accept the run's thousands of clients within the failover timeout (docs/reference/performance.md).
+then cannot accept the run's thousands of clients within the failover timeout (docs/performance.md).
 """
 
 
@@ -107,7 +107,7 @@ class Deployment:
 
     One other thread may use `measure`.
 
-    The nodes have the settings of docs/guides/production.md, an archive, and `settings`. Each node runs on a
+    The nodes have the settings of docs/production.md, an archive, and `settings`. Each node runs on a
     host of its own in the `network`, whose hub this process must have entered. With `name_servers`, the nodes
     have host names. With `container_mb`, each node runs in a container of that size, and may have one of the
     `clocks`. Otherwise `ulimit -d` limits its memory.

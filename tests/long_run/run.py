@@ -74,7 +74,7 @@ class UpgradedRun(CheckedRun):
         self._clients.append(self._idle)
 
     def _change_versions(self, applications: Applications) -> None:
-        """Upgrade, roll back and upgrade again, as docs/guides/upgrade.md says."""
+        """Upgrade, roll back and upgrade again, as docs/upgrade.md says."""
         if self._options.no_upgrade:
             return
         deployment = self.deployment

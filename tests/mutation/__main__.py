@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from tests.mutation.plant import CORE, ROOT, SHARDS, STORIES, WHOLE, Plant, all_plants
 
-COPIED = ("ironkv", "tests", "bench", "pyproject.toml", "config", "docs", "tools")
+COPIED = ("ironkv", "tests", "bench", "pyproject.toml", "config", "docs", "design", "tools")
 MEMORY = 4 << 30
 """Maximum bytes of data of a suite, because a bug may make it grow.
 

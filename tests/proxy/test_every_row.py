@@ -1,4 +1,4 @@
-"""With shards, no row of the command table works only until its keys move (docs/reference/proxy.md)."""
+"""With shards, no row of the command table works only until its keys move (docs/proxy.md)."""
 
 from __future__ import annotations
 

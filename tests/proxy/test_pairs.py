@@ -1,4 +1,4 @@
-"""Pairs of mechanisms that the simulations cannot have at once, or only rarely (docs/internals/pairs.md)."""
+"""Pairs of mechanisms that the simulations cannot have at once, or only rarely (design/testing.md)."""
 
 from __future__ import annotations
 
@@ -198,7 +198,7 @@ def cannot_commit(stage: Stage, shard: Shard, ms: float) -> None:
 
 @pytest.mark.parametrize(("hangs", "copies"), [("source", 1), ("target", 4)])
 def test_retries_while_a_slot_move_cannot_commit(shards: Shards, hangs: str, copies: int) -> None:
-    """The copies behind a hanging target are a known fault (docs/internals/rare-faults.md, "The proxy")."""
+    """The copies behind a hanging target are a known fault (design/rare-faults.md, "The proxy")."""
     stage = Stage(shards)
     stage.freeze(B, stage.second)
     shard = stage.first if hangs == "source" else stage.second

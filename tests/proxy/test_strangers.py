@@ -17,7 +17,7 @@ from tests.proxy.virtual import VirtualProxy
 
 pytestmark = pytest.mark.extended
 
-PAGE = Path(__file__).parents[2] / "docs/reference/security.md"
+PAGE = Path(__file__).parents[2] / "docs/security.md"
 CHUNK = 200_000
 LIMIT = 1 << 20
 """Bytes that one connection may hold before its login."""

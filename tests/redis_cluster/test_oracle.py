@@ -18,7 +18,7 @@ from tests.redis_cluster.differences import DIFFERENCES, FOLLOWERS_READ
 from tests.redis_cluster.sides import SHARDS, Side, Target, running_redis, running_shards
 from tests.state.commands.wire import meaning
 
-COMPATIBILITY = Path(__file__).parents[2] / "docs" / "reference" / "compatibility.md"
+COMPATIBILITY = Path(__file__).parents[2] / "docs" / "compatibility.md"
 ABOUT_SLOTS = ("EVAL", "GET", "MGET", "SCRIPT|LOAD", "SET", "SPUBLISH", "WATCH", "XREAD")
 """Rows that get more cases."""
 

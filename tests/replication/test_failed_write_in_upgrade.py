@@ -42,7 +42,7 @@ def test_majority_of_one_version_exits_and_names_the_other_version(
     assert "Install the version of node1 on this node" in advice
     assert "Do not install this node's version on node1" in advice
     assert "skip" not in advice
-    assert advice.endswith("docs/guides/repair.md#a-write-fails-during-an-upgrade")
+    assert advice.endswith("docs/repair.md#a-write-fails-during-an-upgrade")
     assert "A write fails during an upgrade" in sections_of("repair.md")
 
 

@@ -1,4 +1,4 @@
-"""Tests every command in the command table with generated requests (docs/decisions/0030-costs.md).
+"""Tests every command in the command table with generated requests (design/costs-and-memory.md).
 
     data       values of every type and shape, among them those that make a short request expensive
     requests   well-formed and malformed requests for a command, from its syntax in `command_docs.json`

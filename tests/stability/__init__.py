@@ -1,4 +1,4 @@
-"""What every later version keeps (docs/reference/stability.md).
+"""What every later version keeps (docs/upgrade.md).
 
     test_contents     this version loads each type, encoding and table, with the same keys, values and TTLs
     test_logs         it replays every write command with the same reply and digest, and loads every level

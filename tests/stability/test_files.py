@@ -1,4 +1,4 @@
-"""Each file of a data directory has a format version, or may be deleted (docs/internals/data-format.md)."""
+"""Each file of a data directory has a format version, or may be deleted (design/data-format.md)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from ironkv.testing import Cluster, wait_for
 from tests.node.virtual import Maker
 
 ROOT: Final = Path(__file__).parents[2]
-PAGE: Final = (ROOT / "docs/internals/data-format.md").read_text()
+PAGE: Final = (ROOT / "design/data-format.md").read_text()
 VERSION_OF: Final = dict(re.findall(r"^\| `(\S+)` \| (own|identity|none) \|", PAGE, re.MULTILINE))
 """Where the page says that each file has its format version, by a pattern for the file's name."""
 DELETABLE: Final = [pattern for pattern, version in VERSION_OF.items() if version == "none"]

@@ -1,7 +1,7 @@
 """This version applies every recorded write as the recording version did, and loads every feature level.
 
 If a test of the results fails, a handler gives another reply or another state than before. Old logs would
-then rebuild other data, so the change needs a new feature level (docs/internals/recipes.md#add-a-command).
+then rebuild other data, so the change needs a new feature level (design/recipes.md#add-a-command).
 """
 
 from __future__ import annotations

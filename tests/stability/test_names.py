@@ -17,7 +17,7 @@ from tests.stability import FOLDER
 pytestmark = pytest.mark.lint
 
 RECORDED: Final = FOLDER / "names.txt"
-REFERENCE: Final = FOLDER.parents[1] / "docs" / "reference"
+REFERENCE: Final = FOLDER.parents[1] / "docs"
 WITHOUT_PROMISE: Final = re.compile(
     r"command (FT\.|SHARDS)|setting (search\.|cluster\.sharded)|metric ironkv_(search|shard)_"
     r"|ironkv shards|.* --(shards|rejoin|unsharded)$|command (IRONKV|RAFT JOIN|RAFT CHALLENGE)"

@@ -199,7 +199,7 @@ def test_an_error_names_the_journal_and_a_remedy(
     journal.write(persist(*entries(1, 3)))
     journal.close()
     change(path, table, key, bytes(40))
-    with pytest.raises(FatalError, match=r"docs/guides/repair\.md") as caught:
+    with pytest.raises(FatalError, match=r"docs/repair\.md") as caught:
         held(reopen(journal))
     assert str(caught.value).startswith(f"{path}: ")
     assert str(caught.value).count(str(path)) == 1

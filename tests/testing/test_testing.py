@@ -19,7 +19,7 @@ from ironkv.admin.local.processes import Process
 from ironkv.testing import Cluster, Server, wait_for
 
 ROOT = Path(__file__).resolve().parents[2]
-BLOCKS = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/testing.md").read_text(), re.DOTALL)
+BLOCKS = re.findall(r"```python\n(.*?)```", (ROOT / "docs/testing.md").read_text(), re.DOTALL)
 EXAMPLES = [block for block in BLOCKS if "def test_" in block]
 """The remaining block is the fixture for Django, which tests/applications/test_django_site.py runs."""
 ABANDONING = """

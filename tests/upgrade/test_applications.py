@@ -1,7 +1,7 @@
 """An upgrade and its rollback stop nobody: writers, subscribers and a Celery worker run throughout.
 
 They use three proxies. One keeps the previous version and one has the present version from the start, so each
-meets leaders of both versions. The third is replaced and put back, as docs/guides/upgrade.md says.
+meets leaders of both versions. The third is replaced and put back, as docs/upgrade.md says.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""An upgrade is taken back by a rolling restart with the previous version (docs/guides/upgrade.md)."""
+"""An upgrade is taken back by a rolling restart with the previous version (docs/upgrade.md)."""
 
 from __future__ import annotations
 

@@ -126,8 +126,8 @@ HEAD: Final = """\
 # Commands
 
 This page lists all commands of Redis up to 8.10 and of Valkey up to 9.1, and says whether IronKV supports them. Of Redis's modules, IronKV has
-[JSON](../guides/json.md), [search](../guides/search.md) and [Bloom filters](../guides/bloom-filters.md). Their commands are tested against
-recorded replies of Redis. Search (`FT.*`) and shards (`SHARDS`) are [experimental](stability.md#experimental-features).
+[JSON](json-and-bloom.md), [search](../ironkv/modules/search/README.md) and [Bloom filters](json-and-bloom.md#remember-items-with-bloom-filters). Their commands are tested against
+recorded replies of Redis. Search (`FT.*`) and shards (`SHARDS`) are [experimental](upgrade.md#experimental-features).
 
 The state *done* means that replies, errors and keyspace events are the same as in Redis 8.4, the version that IronKV reports. We test that against a
 real Redis 8.8. Commands that Redis 8.8 does not have follow the documentation of Redis 8.10 or Valkey. One exception applies to all writes:

@@ -12,13 +12,13 @@ HEAD = """\
 # Metrics
 
 Each node serves these metrics at `/metrics` on its HTTP port, in the Prometheus and OpenMetrics formats.
-[Monitor](../guides/monitoring.md) shows how to scrape them, and explains the alerts.
-[How it works](../get-started/how-it-works.md) explains log entries, the journal and snapshots.
+[Monitor](monitoring.md) shows how to scrape them, and explains the alerts.
+[How it works](how-it-works.md) explains log entries, the journal and snapshots.
 
 On Linux, a node also exports the standard `process_*` metrics, so `rate(process_cpu_seconds_total[1m])` is
 the share of one CPU core that the node uses. The metrics `ironkv_shard_*` exist only in a cluster with
-shards. They and `ironkv_search_*` are [experimental](stability.md#experimental-features).
-[A proxy](../guides/proxy.md) exports further metrics on its own HTTP port."""
+shards. They and `ironkv_search_*` are [experimental](upgrade.md#experimental-features).
+[A proxy](proxy.md) exports further metrics on its own HTTP port."""
 
 
 class EveryFigure(Mapping[str, "EveryFigure"]):

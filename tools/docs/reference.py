@@ -1,4 +1,4 @@
-"""The generated pages of docs/reference/. `tools/reference` writes them, and a test keeps them current."""
+"""The generated pages of docs/. `tools/reference` writes them, and a test keeps them current."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tools.docs import command_line, commands, metrics, settings
 
-REFERENCE = Path(__file__).resolve().parents[2] / "docs" / "reference"
+REFERENCE = Path(__file__).resolve().parents[2] / "docs"
 PAGES = {
     "commands.md": commands.text,
     "settings.md": settings.text,

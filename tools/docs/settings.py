@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import os
 import re
 import textwrap
 from collections.abc import Iterator
@@ -14,12 +15,16 @@ DEFAULTS = Path(__file__).resolve().parents[2] / "config" / "default.toml"
 HEAD = """\
 # Settings
 
-All settings with their defaults, by section of the settings file. [Configure](../guides/configure.md)
+All settings with their defaults, by section of the settings file. [Configure](configure.md)
 shows how to give a setting as a flag or in the environment, where `IRONKV_SERVER_PORT` sets `server.port`.
-The same text is available as [a TOML file](../../config/default.toml).
+The same text is available as [a TOML file](../config/default.toml).
 
 Sizes are bytes, or text such as `"512mb"`. As in redis.conf, `mb` is a multiple of 1024, and `m` of 1000.
 """
+
+
+def _link(page: re.Match[str]) -> str:
+    return f"[guide]({os.path.relpath(page[0], 'docs')})"
 
 
 def text() -> str:
@@ -51,7 +56,7 @@ def _paragraphs(comment: list[str]) -> Iterator[str]:
         if indented:
             yield code(textwrap.dedent("\n".join(group)), "text")
             continue
-        prose = re.sub(r"\bdocs/(guides/[\w-]+\.md(?:#[\w-]+)?)", r"[guide](../\1)", escaped(" ".join(group)))
+        prose = re.sub(r"\b(?:docs|ironkv)/[\w/-]+\.md(?:#[\w-]+)?", _link, escaped(" ".join(group)))
         yield re.sub(
             r'(?<=\. )CONFIG SET ([a-z][\w.-]+(?: "[^"]+")?)$', r"At run time: `CONFIG SET \1`.", prose
         )

@@ -19,16 +19,16 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 TOP_PAGES = {
-    "ARCHITECTURE.md": "internals/architecture.md",
-    "CONTRIBUTING.md": "internals/contributing.md",
-    "SECURITY.md": "reference/security-policy.md",
-    "CHANGELOG.md": "reference/changelog.md",
+    "ARCHITECTURE.md": "design/architecture.md",
+    "CONTRIBUTING.md": "design/contributing.md",
+    "SECURITY.md": "security-policy.md",
+    "CHANGELOG.md": "changelog.md",
 }
 """Files at the top of the repository, and their paths in the site."""
-DESIGNS = "ironkv/modules/*/DESIGN.md"
+MODULES = ROOT / "ironkv" / "modules"
 DOWNLOADS = (ROOT / "config", ROOT / "deploy")
 """Folders with files that an operator needs. The site contains those that a page links to."""
-NOT_SEARCHED = ("internals/", "decisions/", "reference/changelog.md")
+NOT_SEARCHED = ("design/", "changelog.md")
 """Paths in the site that its search leaves out, because they would hide the pages for users."""
 LINK = re.compile(r"```.*?```|\[((?:[^\[\]]|\[[^\[\]]*\])+)\]\((?!\w+:)([^)#\s]+)(#[^)\s]*)?\)", re.DOTALL)
 """A block of code, or a relative link with its text, path and anchor."""
@@ -41,8 +41,10 @@ Navigation = list["str | dict[str, str | Navigation]"]
 def pages() -> dict[Path, str]:
     """Return the path in the site of each file that the site is made of."""
     own = {path: path.relative_to(DOCS).as_posix() for path in sorted(DOCS.rglob("*")) if path.is_file()}
-    designs = {path: f"internals/modules/{path.parent.name}.md" for path in sorted(ROOT.glob(DESIGNS))}
-    return own | designs | {ROOT / name: page for name, page in TOP_PAGES.items()}
+    own |= {path: f"{path.parent.name}.md" for path in MODULES.glob("*/README.md")}
+    own |= {path: f"design/{path.name}" for path in ROOT.glob("design/*.md")}
+    own |= {path: f"design/modules/{path.parent.name}.md" for path in MODULES.glob("*/DESIGN.md")}
+    return own | {ROOT / name: page for name, page in TOP_PAGES.items()}
 
 
 def copy_page(source: Path, paths: dict[Path, str], folder: Path) -> None:

@@ -11,7 +11,7 @@ image:
   pullSecrets: []
 
 # Number of nodes. 3 nodes survive the loss of one, 5 the loss of two. If you raise it, the new nodes join the cluster.
-# Before you lower it, remove the last nodes with `ironkv members remove` (docs/guides/kubernetes.md).
+# Before you lower it, remove the last nodes with `ironkv members remove` (docs/kubernetes.md).
 replicas: 3
 # When you lower `replicas`, set this to the new number to confirm that you have removed the other nodes from the
 # cluster. Otherwise the chart refuses the upgrade.
@@ -25,7 +25,7 @@ allowDowntimeInRevision: 0
 founders: 3
 
 # Number of shards, each with `replicas` nodes. More than one needs onFollowerWrite=redirect. If you raise
-# it, a job moves slots to the new shards. Before you lower it, run `ironkv shards remove` (docs/guides/shards.md).
+# it, a job moves slots to the new shards. Before you lower it, run `ironkv shards remove` (ironkv/modules/shards/README.md).
 # Shards are experimental: their commands and settings may change in a minor version.
 shards: 1
 
@@ -44,7 +44,7 @@ commonLabels: {}
 onFollowerWrite: forward
 
 # More settings, as in config/default.toml, with one map for each section. They become arguments of the nodes. A change of
-# raft.election_timeout_ms needs three upgrades (docs/guides/upgrade.md#changing-the-election-timeout).
+# raft.election_timeout_ms needs three upgrades (docs/upgrade.md#changing-the-election-timeout).
 #   settings:
 #     server: {timeout: 300}
 #     limits: {maxclients: 20000}
@@ -57,14 +57,14 @@ auth:
   existingSecret: ""
   # Values for the Secret that the chart creates. Default: random values. To rotate one, upgrade with the new value. The
   # pods then restart, and accept the old value as well. A password that was set with ACL SETUSER default or
-  # CONFIG SET requirepass overrides `password` until the next rotation (docs/guides/kubernetes.md).
+  # CONFIG SET requirepass overrides `password` until the next rotation (docs/kubernetes.md).
   password: ""
   clusterSecret: ""
   httpToken: ""
-  # Set this to complete a rotation. It removes the old values, once all clients have the new ones (docs/guides/kubernetes.md).
+  # Set this to complete a rotation. It removes the old values, once all clients have the new ones (docs/kubernetes.md).
   dropPrevious: false
   # The ACL users besides `default`, each with its rules. The password of the user `shop` is under the key
-  # `password-shop` of the Secret, and is random unless you use existingSecret (docs/guides/kubernetes.md).
+  # `password-shop` of the Secret, and is random unless you use existingSecret (docs/kubernetes.md).
   #   users:
   #     shop: "~* &* +@all -@admin"
   users: {}
@@ -89,7 +89,7 @@ tls:
 
 persistence:
   # Size for the journal and snapshots of one node. Use local or block storage, because LMDB does not work on NFS.
-  # docs/guides/kubernetes.md shows how to enlarge it.
+  # docs/kubernetes.md shows how to enlarge it.
   size: 20Gi
   # Default: the default class of the Kubernetes cluster.
   storageClass: ""
@@ -131,18 +131,18 @@ securityContext:
 
 service:
   # The service for clients that do not use the proxy. It connects them to any ready node. Give these clients a
-  # timeout without retries, so that they leave a node that is cut off (docs/guides/connect.md#when-the-leader-fails).
+  # timeout without retries, so that they leave a node that is cut off (docs/clients.md#when-the-leader-fails).
   type: ClusterIP
   annotations: {}
 
 proxy:
   # A Deployment of `ironkv proxy` behind the service <fullname>-proxy. The clients stay connected when a node fails. A
-  # sidecar in the application's pod is better still (docs/guides/proxy.md). With TLS, the certificate must also be valid
+  # sidecar in the application's pod is better still (docs/proxy.md). With TLS, the certificate must also be valid
   # for <fullname>-proxy.<namespace>.svc.
   enabled: true
   replicas: 2
   # A second port of that service for web processes, beside 6379. In an outage, requests get CLUSTERDOWN there instead
-  # of waiting (docs/guides/proxy.md). 0: none.
+  # of waiting (docs/proxy.md). 0: none.
   failFastPort: 6380
   # More options, such as --maxclients=20000.
   extraArgs: []
@@ -176,7 +176,7 @@ backup:
     requests: {cpu: 100m, memory: 256Mi}
 
 archive:
-  # Continuous backup to s3://BUCKET/PREFIX, gs://... or az://... (docs/guides/archive.md). Empty: none. A restored
+  # Continuous backup to s3://BUCKET/PREFIX, gs://... or az://... (docs/backup.md). Empty: none. A restored
   # cluster can keep the URL. A change restarts the nodes, which report an error if nothing is uploaded there.
   url: ""
   # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
@@ -206,7 +206,7 @@ archive:
 restore:
   # Start a new cluster with the data of a backup. Give the name of a file in the volume `claim`, or the URL of an archive,
   # for which the credentials under `archive` are used. A restore needs founders=1, replicas=1 and a clusterName that
-  # differs from the backup's. A sharded cluster must keep the clusterName instead (docs/guides/shards.md).
+  # differs from the backup's. A sharded cluster must keep the clusterName instead (ironkv/modules/shards/README.md).
   from: ""
   # Default: <fullname>-backup, the volume of the backups above.
   claim: ""

@@ -184,7 +184,7 @@ def _if_corrupt(up: Sequence[NodeStatus], *, has_majority: bool) -> str:
     if _kubectl(up):
         remedy = "keep its volume, and repair the other pods first"
         if has_majority:
-            remedy = "replace its volume (docs/guides/kubernetes.md#replace-a-lost-volume)"
+            remedy = "replace its volume (docs/kubernetes.md#replace-a-lost-volume)"
     elif has_majority:
         remedy = "move its data directory away and start it again: it copies the data from the other nodes"
     return f"If it exits with status 70 because its journal or snapshot is corrupt, {remedy}"
@@ -196,7 +196,7 @@ def _most_are_down(up: Sequence[NodeStatus], missing: Sequence[str], voters: int
         return (
             "a majority of the nodes does not answer at the addresses that the cluster has recorded. If the "
             "nodes have new addresses, run `ironkv relocate SETTINGS_FILE` for each, which loses no data. Otherwise start them, or "
-            "see docs/guides/repair.md#when-a-majority-is-lost-for-good"
+            "see docs/repair.md#when-a-majority-is-lost-for-good"
         )
     start = f"Start {', '.join(missing)} with the existing data"
     if kubectl := _kubectl(up):
@@ -207,10 +207,11 @@ def _most_are_down(up: Sequence[NodeStatus], missing: Sequence[str], voters: int
             f"no voter is up, and {_most_current(up).id} has no vote, so it cannot become the leader. {start}. "
             f"If the voters are lost for good, {_how_to_recover(up)}"
         )
-    guide = "shards.md#repair-a-shard" if "shard_name" in up[0].info else "repair.md"
+    sharded = "shard_name" in up[0].info
+    guide = "ironkv/modules/shards/README.md#repair-a-shard" if sharded else "docs/repair.md"
     return (
         f"writes have stopped, because only {working} of {voters} nodes {'is' if working == 1 else 'are'} up. "
-        f"{start}. If that fails, see docs/guides/{guide}"
+        f"{start}. If that fails, see {guide}"
     )
 
 
@@ -222,11 +223,11 @@ def _how_to_recover(up: Sequence[NodeStatus]) -> str:
     """Return what to do without a majority. No node can be added then, so only a new cluster helps."""
     best = _most_current(up)
     if "shard_name" in best.info:
-        return "see docs/guides/shards.md#repair-a-shard"
+        return "see ironkv/modules/shards/README.md#repair-a-shard"
     if len(up) > 1:  # INFO lacks the term of the last entry, and the longest log may not be the newest
         return (
             "make a new cluster with `ironkv recover` from the node that has the newest log: "
-            "docs/guides/repair.md#when-a-majority-is-lost-for-good"
+            "docs/repair.md#when-a-majority-is-lost-for-good"
         )
     if best.is_recovering:
         return f"restore a backup, because {best.id} has started without its data"
@@ -234,7 +235,7 @@ def _how_to_recover(up: Sequence[NodeStatus]) -> str:
     return (
         f"stop {best.id}, run `ironkv recover {directory} --into {directory}-new --cluster NEW_NAME`, and start it "
         "with the flags that the command prints. Writes that had reached only the lost nodes are lost "
-        "(docs/guides/repair.md#when-a-majority-is-lost-for-good)"
+        "(docs/repair.md#when-a-majority-is-lost-for-good)"
     )
 
 
@@ -245,7 +246,7 @@ def _cluster_ids(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         yield trouble(
             "cluster",
             f"the nodes form separate clusters with the same name, whose ids are {by_value(ids)}. Clients see "
-            "different data, depending on the node. Keep the cluster that has your data: docs/guides/members.md, `Two clusters of one name`",
+            "different data, depending on the node. Keep the cluster that has your data: docs/members.md, `Two clusters of one name`",
         )
 
 
@@ -364,7 +365,7 @@ def _rollbacks(up: Sequence[NodeStatus]) -> Iterator[Finding]:
             f"{name} was found {RECENTLY} to have lost log entries that it had acknowledged. It was started "
             "from an older copy of its data directory, or its disk ignores fsync. The node does not vote until "
             "it has recovered from the leader. If it stays behind, restart it with an empty data directory: "
-            "docs/guides/repair.md#a-node-whose-disk-is-lost-or-damaged",
+            "docs/repair.md#a-node-whose-disk-is-lost-or-damaged",
         ).about(name)
 
 
@@ -393,7 +394,7 @@ def _versions(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             f"the feature level is held on {', '.join(pinning)}, so the upgrade can still be rolled back, but some "
             "improvements of the new version are off. To finish the upgrade, remove cluster.hold_feature_level "
             "from the settings there, and run `CONFIG SET cluster.hold_feature_level no` "
-            "(docs/guides/upgrade.md#finish-the-upgrade)",
+            "(docs/upgrade.md#finish-the-upgrade)",
         )
 
 
@@ -472,7 +473,7 @@ def _cluster_time(up: Sequence[NodeStatus]) -> Iterator[Finding]:
         yield trouble(
             "clocks", f"the cluster clock is {ahead_ms / 1000:,.0f} s ahead of most machines, so EXPIREAT and EXAT expire keys "
             f"early or are refused. If the machines' clocks are wrong, correct them. Otherwise wait about {wait} until the "
-            "cluster clock has adjusted, or set it back with `ironkv recover --reset-time` (docs/guides/repair.md#the-cluster-time-is-ahead)",
+            "cluster clock has adjusted, or set it back with `ironkv recover --reset-time` (docs/repair.md#the-cluster-time-is-ahead)",
         )  # fmt: skip
 
 
@@ -500,5 +501,5 @@ def _doors(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             yield warning(
                 "access",
                 f"{node.id}: any host that reaches its cluster port can act as a node. Set cluster.secret_file on all "
-                "nodes, then remove cluster.allow_insecure (docs/guides/security.md)",
+                "nodes, then remove cluster.allow_insecure (docs/security.md)",
             )

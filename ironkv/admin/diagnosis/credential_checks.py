@@ -33,7 +33,7 @@ EXPIRING: Final = {
 """Words for each certificate whose validity a node reports, by its name in INFO."""
 RENEWAL: Final = (
     "In the production setup, run `ironkv init`, and then `ironkv install` with each machine's new bundle: "
-    "see docs/guides/production.md#change-a-setting-or-renew-the-certificates. Otherwise replace the files"
+    "see docs/production.md#change-a-setting-or-renew-the-certificates. Otherwise replace the files"
 )
 DAY_S: Final = 86_400
 SOON_S: Final = 14 * DAY_S

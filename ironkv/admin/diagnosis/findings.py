@@ -105,7 +105,7 @@ def restart_needed(process: str, exception: str, how: str) -> Finding:
     text = (
         f"{process} needs a restart after an internal error in {exception}. No acknowledged write is lost, "
         f"but a part of the process may have stopped. {how}, and {further} "
-        "(docs/guides/repair.md#an-internal-error)"
+        "(docs/repair.md#an-internal-error)"
     )
     return Finding(Level.TROUBLE, INTERNAL_ERROR, text, exception=exception)
 

@@ -31,7 +31,7 @@ The proxies together admit more clients than the leader. At the limit, a failove
 of a connected client to a new one.
 """
 JOURNAL_FULL: Final = 0.8
-FULL_DISK_GUIDE: Final = "See docs/guides/repair.md#a-full-disk"
+FULL_DISK_GUIDE: Final = "See docs/repair.md#a-full-disk"
 STUCK_S: Final = 5
 """Seconds after which an entry that is still not applied means that writes have stalled."""
 BEHIND_S: Final = 10
@@ -80,7 +80,7 @@ def judge_flushes(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     flushed_s = last.number("ironkv_undo_flush_time")
     text = (
         f"at {SINCE}, a FLUSHALL or FLUSHDB in log entry {index} has deleted {keys:,} "
-        f"{'key' if keys == 1 else 'keys'}. If that was a mistake, see docs/guides/undo.md. The old data "
+        f"{'key' if keys == 1 else 'keys'}. If that was a mistake, see docs/undo.md. The old data "
         f"stays on {names} for up to {ceil((until_s - flushed_s) / 60)} min after the flush, and for less if "
         "clients write much. This note stays as long as the old data, even after an undo"
     )
@@ -154,7 +154,7 @@ def _membership(node: NodeStatus) -> Iterator[Finding]:
 
 
 def _replicas(node: NodeStatus) -> Iterator[Finding]:
-    guide = "See docs/guides/repair.md#replicas-that-differ"
+    guide = "See docs/repair.md#replicas-that-differ"
     if difference := _difference(node):
         yield trouble("replicas", f"{node.id}: {difference}. {guide}")
     elif node.number("recent_replica_differences") > 0:
@@ -252,7 +252,7 @@ def _storage(node: NodeStatus) -> Iterator[Finding]:
 
 
 def _damage(node: NodeStatus) -> Iterator[Finding]:
-    guide = "See docs/guides/repair.md#damage-that-a-running-node-finds"
+    guide = "See docs/repair.md#damage-that-a-running-node-finds"
     age_s = node.number("ironkv_damage_seconds_ago")
     if node.info.get("ironkv_damage_unrepaired") == "1":
         yield trouble(
@@ -367,7 +367,7 @@ def _clients(node: NodeStatus) -> Iterator[Finding]:
             "clients",
             f"{node.id} has {connected:,} of {maximum:,} clients. At that limit, it rejects new ones, and a "
             f"failover can lock out connected ones. {advice}: see "
-            "docs/guides/proxy.md#limit-the-number-of-clients",
+            "docs/proxy.md#limit-the-number-of-clients",
         )
     elif (count := node.number("recent_rejected_connections")) > 0:
         yield warning(

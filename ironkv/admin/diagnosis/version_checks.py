@@ -2,7 +2,7 @@
 
 The handshake between nodes compares only feature levels, and two versions can have the same level. This
 check compares the versions that the processes report. It makes `ironkv status` fail, and so it stops the
-loop of docs/guides/upgrade.md.
+loop of docs/upgrade.md.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
             "versions",
             f"too old to work together with this version of IronKV: {by_value(too_old)}. Upgrade to "
             f"{PREVIOUS_VERSION} first, or stop all nodes and proxies for the upgrade: "
-            "docs/guides/upgrade.md#upgrade-from-an-older-version",
+            "docs/upgrade.md#upgrade-from-an-older-version",
         )
 
 

@@ -7,7 +7,7 @@ with the same state machine. For example:
     with OfflineNode(Path("data/node1")) as node:
         machine = node.state()  # the keys as of the last entry that is known to be committed
 
-Read `data_dir` first. docs/guides/offline-tools.md shows the tools from the outside.
+Read `data_dir` first. docs/offline-tools.md shows the tools from the outside.
 
     data_dir       opens and locks a directory, and rebuilds its state
     data_source    what a directory, a backup and an archive have in common

@@ -187,7 +187,7 @@ class OfflineNode(DataSource):
             raise Refused(
                 f"{self.path} is recovering: the node started without data and has not caught up yet. Use "
                 "the directory of another node. If there is none, see "
-                "docs/guides/repair.md#the-only-copy-is-damaged"
+                "docs/repair.md#the-only-copy-is-damaged"
             )
 
     def has_unconfirmed_writes(self, last: int) -> bool:

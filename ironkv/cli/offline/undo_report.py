@@ -175,7 +175,7 @@ def print_limits(other_keys: Sequence[KeyName]) -> None:
             f"the undo does not repair {counted(len(other_keys), 'other key')} that changed after the "
             f"mistake ({examples}{', …' if len(other_keys) > EXAMPLES else ''}). Check whether the "
             "application has reacted to the missing data, for example by discarding jobs: "
-            "docs/guides/undo.md#job-queues"
+            "docs/undo.md#job-queues"
         )
     warn(
         "repeat all deletes, cancellations and logouts since the mistake. Those that found nothing to delete "

@@ -5,7 +5,7 @@ and the settings, and writes a *bundle* for each machine: a tar file with only w
 machines that run only the application share one bundle, which has no secret and sets up a proxy. The
 operator copies each bundle to its machine, where `install` turns it into files in /etc/ironkv and starts the
 services. Every later change, such as a new setting, a new machine or new certificates, takes the same way.
-docs/decisions/0073-init-and-install.md gives the reasons, and docs/reference/files.md lists the files.
+design/versions-and-setup.md gives the reasons, and docs/production.md lists the files.
 
     inventory   the list of machines, and the files from which the tools take their connection
     node_file   the settings of a node

@@ -113,7 +113,7 @@ def run(options: argparse.Namespace) -> int:
     if os.geteuid() != 0:
         raise Refused("only root can install a bundle", exit_status.NO_PERMISSION)
     if shutil.which("systemctl") is None:
-        raise Refused("this machine has no systemd: docs/reference/files.md shows the setup by hand")
+        raise Refused("this machine has no systemd: docs/production.md shows the setup by hand")
     with reading(options.bundle) as stream:
         content = bundle.unpack(stream)
     inventory = Inventory.parse(content[INVENTORY], "the bundle")
@@ -127,7 +127,7 @@ def run(options: argparse.Namespace) -> int:
     if not _can_import("ironkv"):
         raise Refused(
             f"the services cannot run IronKV from {PROGRAMS.parent}. Install it there with the system's "
-            "Python, readable for all users: docs/guides/production.md#install-ironkv"
+            "Python, readable for all users: docs/production.md#install-ironkv"
         )
     wanted = _proxy_files(content, inventory)
     keeps_certificate = False
@@ -169,7 +169,7 @@ def run(options: argparse.Namespace) -> int:
             advice = f"To start it, run `systemctl enable --now {service}`"  # it may be disabled, too
             print(f"{machine}: {service} is not running. {advice}")
         for service in outdated:
-            advice = "Do a rolling restart: docs/guides/upgrade.md#rolling-restart-and-upgrade"
+            advice = "Do a rolling restart: docs/upgrade.md#rolling-restart-and-upgrade"
             if service == PROXY:
                 advice = f"Run `systemctl restart {PROXY}`"
             print(with_full_paths(f"{machine}: {service} still runs with its old settings. {advice}"))
@@ -202,7 +202,7 @@ def _check_machine(inventory: Inventory, installed: Inventory | None, *, is_behi
             raise Refused(
                 f"this bundle is for {inventory.host}, but this machine is {installed.host}. If the machine "
                 "has a new name or address, see "
-                "docs/guides/members.md#change-an-address-in-the-production-setup"
+                "docs/members.md#change-an-address-in-the-production-setup"
             )
     for file in (*INSTALLED.glob("*.toml"), INSTALLED / "tools.env"):
         if file.exists():
@@ -251,7 +251,7 @@ def _check_node(content: dict[str, bytes], node: str, pid: str) -> None:
     settings = checked(tomllib.loads(content[bundle.SETTINGS].decode()), "the bundle")
     _check_certificate(content[CERTIFICATE])
     if settings.archive.url and not _can_import("obstore, pyrage"):
-        raise Refused("the archive needs the extra `archive`: see docs/guides/install.md#the-extra-archive")
+        raise Refused("the archive needs the extra `archive`: see docs/install.md#the-extra-archive")
     _check_memory(settings)
     _check_data_directory(DATA / settings.node.id, settings)
     if pid:
@@ -304,7 +304,7 @@ def _check_data_directory(directory: Path, settings: Settings) -> None:
         cluster = identity["cluster"]
         dropped = {*identity.get("members", ())} - {each.id for each in settings.cluster.nodes}
     except (ValueError, KeyError, TypeError):
-        raise Refused(f"{file} is damaged: see docs/guides/repair.md", exit_status.FATAL_ERROR) from None
+        raise Refused(f"{file} is damaged: see docs/repair.md", exit_status.FATAL_ERROR) from None
     if node != settings.node.id:
         raise Refused(
             f"{directory} has the data of {node}. Move it away, and put the directory that belongs to "
@@ -337,7 +337,7 @@ def _check_same_ports(settings: Settings, node: str) -> None:
         raise Refused(
             f"{node} runs on the ports {ports[0]} and {ports[1]}, which a rolling restart cannot change. "
             f"Restore them in {OWN_SETTINGS} and run `ironkv init` again, or stop all nodes first: see "
-            "docs/guides/members.md#change-all-addresses"
+            "docs/members.md#change-all-addresses"
         )
 
 

@@ -32,7 +32,7 @@ CREDENTIALS: Final = "archive.env"
 INSTALLED: Final = Path("/etc/ironkv")
 DATA: Final = Path("/var/lib/ironkv")
 """Folder with the data directories, as in deploy/systemd/ironkv@.service."""
-LOST_FOLDER: Final = "docs/guides/repair.md#the-folder-of-ironkv-init-is-lost"
+LOST_FOLDER: Final = "docs/repair.md#the-folder-of-ironkv-init-is-lost"
 PROXY_ONLY: Final = "proxy"
 """Stands in for the host in the bundle of the application's machines, which run a proxy but no node."""
 

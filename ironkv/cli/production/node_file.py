@@ -29,7 +29,7 @@ SECRETS: Final = ("cluster", "http", "default", *USERS)
 """Names of the secrets: that of the cluster, the HTTP token, and the passwords of the users."""
 
 SETTINGS_HEADING: Final = """\
-# Your settings for all nodes. docs/reference/settings.md lists the others that you can add.
+# Your settings for all nodes. docs/settings.md lists the others that you can add.
 # After a change, run `ironkv init` again, and install the new bundles.
 
 """

@@ -30,7 +30,7 @@ from ironkv.cli.production.inventory import ADMIN, ADMIN_SECRET, admin_password,
 from ironkv.cli.production.node_file import USERS, password_hash
 
 ALL_USERS: Final = (*USERS, "default")
-GUIDE: Final = "docs/guides/security.md#change-a-password-in-the-production-setup"
+GUIDE: Final = "docs/security.md#change-a-password-in-the-production-setup"
 
 
 def last_bundle(folder: Path, hosts: Sequence[str]) -> dict[str, bytes]:

@@ -6,7 +6,7 @@ hold from the first request on. Afterwards only the replicated users count, and 
 majority of the voters (`edited_users`).
 
 The table of users never becomes empty again, because ACL DELUSER leaves the default user in it. So no later
-leader replicates its file, and a deleted user cannot come back that way. See docs/decisions/0016-users.md.
+leader replicates its file, and a deleted user cannot come back that way. See design/requests.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The messages by which a follower forwards its clients' requests to the leader.
 
-docs/internals/forwarding.md follows one such request. The fields use these terms:
+design/failover.md follows one such request. The fields use these terms:
 
     remote   A random number that identifies one forwarded client. It is practically never reused. It is 0
              in a message that concerns no client.

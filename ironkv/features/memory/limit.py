@@ -7,7 +7,7 @@ are gradually replaced by fewer values of 5 kB. The new values cannot use the pa
 resident size nearly doubles, while the size of the data stays the same.
 
 A *cache* (a node with an eviction policy) that evicted only at `maxmemory` would then reject writes forever.
-So it also evicts when free memory is low (decision 69).
+So it also evicts when free memory is low (design/costs-and-memory.md).
 """
 
 from __future__ import annotations

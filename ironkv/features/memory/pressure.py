@@ -7,7 +7,7 @@ would reach the leader too late.
 
 So while a node holds such extra memory, it checks its free memory between entries, and releases the extra
 memory if it runs short. Garbage and running snapshots are not part of the replicated state, so this never
-changes the result of an entry (decision 69).
+changes the result of an entry (design/costs-and-memory.md).
 
 There is one more way to get memory. A follower that runs short while it loads a snapshot from the leader may
 free its old keys before the loading has finished (`storage.snapshots.transfer`).

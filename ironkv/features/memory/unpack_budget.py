@@ -1,4 +1,4 @@
-"""Decides how much memory the unpacked collections of a node may take (decision 21).
+"""Decides how much memory the unpacked collections of a node may take (design/costs-and-memory.md).
 
 A collection of some hundred elements is small while it is compressed. A command unpacks the collection, which
 takes up to a millisecond and about ten times the memory (`state.types.packing`). So a node keeps collections
@@ -9,7 +9,7 @@ The budget is the part of `maxmemory` that the data does not use, but at most ha
 node that is nearly full, it is an eighth of the spare memory. For example, with 800 MB to spare and a
 `maxmemory` of 500 MB, unpacked collections may take 400 MB beside 50 MB of data, and 100 MB beside 450 MB. As
 the data grows, or a snapshot holds old values, the budget shrinks. The rest of the spare memory is for
-snapshots and growing hash tables (decision 69).
+snapshots and growing hash tables (design/costs-and-memory.md).
 
 The keyspace enforces the budget between any two commands. This file only sets it.
 """

@@ -12,5 +12,5 @@ PUBLISH also counts the subscribers of all nodes in its reply. Read the files in
     channel_grants      keeps a user from the messages from before it could subscribe
     subscription_links  serves the connections on which `ironkv proxy` receives messages for its clients
 
-docs/decisions/0029-caches-and-subscribers.md gives the reasons for this design.
+design/failover.md gives the reasons for this design.
 """

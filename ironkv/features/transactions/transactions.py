@@ -8,7 +8,7 @@ Two terms of the request loop appear here. A *gate* is a check that a client's r
 run, such as the ACL check. An `Executor` is a function that runs a request, and returns False if the request
 must wait and be tried again.
 
-docs/decisions/0006-the-leader-decides.md explains why WATCH misses no change.
+design/requests.md explains why WATCH misses no change.
 """
 
 from __future__ import annotations

@@ -62,7 +62,7 @@ def advise(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         yield advice(
             "backup",
             "no backup is known. Take one with `ironkv backup FILE`, or set archive.url on the nodes to back "
-            "up continuously (docs/guides/archive.md)",
+            "up continuously (docs/backup.md)",
         )
 
 

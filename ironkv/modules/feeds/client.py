@@ -2,7 +2,7 @@
 
 A change feed appends a *record* to a stream for each change of certain keys. Its *rule* says which keys and
 which stream. Each record names the id of the previous record. So a reader can detect a *gap*, for example if
-records were trimmed before it read them. docs/guides/change-feed.md describes the fields of a record.
+records were trimmed before it read them. docs/change-feed.md describes the fields of a record.
 """
 
 from __future__ import annotations

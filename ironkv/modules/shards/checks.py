@@ -53,7 +53,8 @@ def _stopped(cluster: AllShards) -> Iterator[Finding]:
             yield trouble(
                 "history",
                 f"{name} has stopped serving at {', '.join(node.id for node in stopped)}: "
-                f"{stopped[0].info['shard_stopped']}. See docs/guides/shards.md#a-shard-has-stopped",
+                f"{stopped[0].info['shard_stopped']}. "
+                "See ironkv/modules/shards/README.md#a-shard-has-stopped",
             )
 
 
@@ -101,7 +102,7 @@ def _map(cluster: AllShards) -> Iterator[Finding]:
                 "map",
                 f"{name} is in the slot map, but its nodes no longer know that they form a shard. They have "
                 "probably lost all their disks: stop the nodes, and restore the shard "
-                "(docs/guides/shards.md#repair-a-shard)",
+                "(ironkv/modules/shards/README.md#repair-a-shard)",
             )
         elif version < newest and age_s > MAP_LAG_S and not cluster.leaders[name].info.get("shard_stopped"):
             yield warning(

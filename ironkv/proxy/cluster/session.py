@@ -3,7 +3,7 @@
 The proxy sends a client's requests in *request groups*. Each group with writes gets a number and a *lane* in
 the session, and the cluster stores the replies of the newest group in each lane. A group occupies its lane
 until its replies have arrived. Reusing a lane therefore tells the cluster that the previous replies can be
-discarded, so the proxy needs no separate acknowledgements (docs/decisions/0032-sessions.md).
+discarded, so the proxy needs no separate acknowledgements (design/failover.md).
 """
 
 from __future__ import annotations

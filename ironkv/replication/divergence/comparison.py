@@ -1,4 +1,6 @@
-"""Replica comparison: checks that all replicas have the same data at the same entry (docs/decisions/0026).
+"""Replica comparison: checks that all replicas have the same data at the same entry.
+
+design/faults-of-a-node.md gives the reasons.
 
 From time to time, every replica hashes its whole state at the same log entry, and sends the resulting
 *digest* to the leader. A member whose digest differs from that of a majority fetches the data again from the

@@ -115,5 +115,5 @@ class SkipCheck:
             f"this node has a different version of entry {index} than the leader {leader}, because `ironkv "
             "skip` was not run in the same way on both. Nothing was changed. If the other nodes are "
             f"serving, replace this one: move {self._directory} away, and start the node empty. If they "
-            "fail at that entry, run the same `ironkv skip` on all nodes (docs/guides/repair.md)"
+            "fail at that entry, run the same `ironkv skip` on all nodes (docs/repair.md)"
         )

@@ -397,7 +397,7 @@ def _meaning(
                 raise ChangeRefused(
                     f"{node} is already a member, at {taken.host}:{taken.port} with cluster port "
                     f"{taken.cluster_port}: give this node another id, or first remove that member or change "
-                    "its address (docs/guides/members.md#replace-a-node)"
+                    "its address (docs/members.md#replace-a-node)"
                 )
             if other != node and other in now.everybody and (shared := _sockets(where) & _sockets(taken)):
                 raise ChangeRefused(f"{where.host}:{min(shared)[1]} is an address of the member {other}")

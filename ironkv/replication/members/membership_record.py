@@ -3,7 +3,7 @@
 A node that starts with an empty data directory founds a new cluster with the nodes in its settings. That
 would be wrong if the cluster already exists, and its data is on members that were added later and are not in
 these settings. The record tells such a node to wait for those members instead
-(docs/decisions/0007-members.md).
+(design/raft-and-disks.md).
 
 For the data directory DIR, the record is the JSON file `DIR.members/record`, with the name of the cluster and
 the ids of its members. It only exists while the cluster has members that this node's settings do not name.
@@ -82,7 +82,7 @@ class MembershipRecord:
                 log.warning(
                     "%s cannot be written (%s). If all of the original members lose their disks, they "
                     "could create a second cluster. To prevent that, add `join` to this node's settings "
-                    "(docs/guides/members.md, `Two clusters`)",
+                    "(docs/members.md, `Two clusters`)",
                     self.path,
                     error.strerror,
                 )

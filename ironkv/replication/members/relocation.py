@@ -7,7 +7,7 @@ ordinary configuration with the same members. From then on, the addresses in the
 
 Raft identifies nodes only by their ids, so changing addresses is safe as long as no id runs twice. By running
 the command, the operator declares that the nodes at the old addresses are gone
-(docs/decisions/0071-copies.md).
+(design/raft-and-disks.md).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 HOW_TO_RELOCATE: Final = (
     "If most or all nodes were moved, and will never run at their old addresses again, stop each node, run "
     "`ironkv relocate SETTINGS_FILE`, and start it again; that loses no data "
-    "(docs/guides/members.md#change-all-addresses)"
+    "(docs/members.md#change-all-addresses)"
 )
 
 

@@ -220,12 +220,12 @@ class PeerLink(asyncio.Protocol):
         if hello.version != wire.VERSION:
             raise wire.WireError(
                 f"it speaks peer protocol {hello.version}, this node {wire.VERSION}: these versions cannot "
-                "run in one cluster. Stop all nodes for this upgrade, see docs/guides/upgrade.md"
+                "run in one cluster. Stop all nodes for this upgrade, see docs/upgrade.md"
             )
         if hello.feature_level < OLDEST_PEER:
             raise wire.WireError(
                 f"it supports only feature level {hello.feature_level}, and is too old to run together with "
-                "this version: docs/guides/upgrade.md#upgrade-from-an-older-version"
+                "this version: docs/upgrade.md#upgrade-from-an-older-version"
             )
         if self._is_of_shard(hello):
             self._check_shard()

@@ -4,5 +4,5 @@
 rewrites the functions that would overflow Lua's stack. The `.lua` files set up the sandbox and its libraries
 inside Lua, and each begins with a description.
 
-See docs/decisions/0008-scripts.md.
+See design/requests.md.
 """

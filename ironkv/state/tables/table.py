@@ -13,7 +13,7 @@ One of IronKV's optional modules, such as search, keeps its `Table` in a constan
 
 Generic code, such as that of snapshots and FLUSHALL, loops over `registry.TABLES` and calls the methods
 below. These methods also copy a table for a *draft*, the private view of the keyspace on which the leader
-runs a script before logging its writes. docs/internals/recipes.md shows how to add a table.
+runs a script before logging its writes. design/recipes.md shows how to add a table.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 The unpacked form of a value, its *structure*, needs a Python object for each element and several tables: up
 to 14 times the memory that Redis needs. So a collection of up to `ELEMENTS_MAX` elements is packed while it
-is not in use. `Database.find` unpacks it, unless a command handler asks for the stored form (decision 21).
+is not in use. `Database.find` unpacks it, unless a command handler asks for the stored form
+(design/costs-and-memory.md).
 
 A *small* value, of up to `SMALL_ITEMS` items and `SMALL_BYTES` bytes, is unpacked in a few microseconds:
 

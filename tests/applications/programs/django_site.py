@@ -1,4 +1,4 @@
-"""Django with the code of docs/guides/django.md: each job takes a lock, and counts in a session."""
+"""Django with the code of docs/django.md: each job takes a lock, and counts in a session."""
 
 import django
 import ledger

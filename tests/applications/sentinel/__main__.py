@@ -1,6 +1,6 @@
 """Run Celery, RQ and BullMQ through three faults of the primary, on IronKV and on Redis with Sentinel.
 
-docs/reference/machine-loss.md describes the runs. The exit status is 1 if an application has noticed more
+docs/under-faults.md describes the runs. The exit status is 1 if an application has noticed more
 than a pause on IronKV, or if a run was not possible, and 2 if a program is missing. This needs root.
 """
 

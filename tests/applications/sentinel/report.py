@@ -14,7 +14,7 @@ from tests.applications.sentinel.setups import IRONKV, REDIS, SETUPS, TUNED
 from tests.applications.sentinel.trial import FAULTS, LOADS, NO_BACKLOG, Result
 from tests.applications.verdict import HARMS, Harm
 
-PAGE: Final = ROOT / "docs" / "reference" / "machine-loss.md"
+PAGE: Final = ROOT / "docs" / "under-faults.md"
 README: Final = ROOT / "README.md"
 BLOCK: Final = re.compile(r"(?<=<!-- measured: machine-loss -->\n).*?(?=<!-- end -->)", re.DOTALL)
 NOTICED: Final = HARMS | {"failed": Harm("call", "failed")}

@@ -1,6 +1,6 @@
 """The counters of INFO, compared with those of Redis after the same commands.
 
-Each difference is listed here, and explained in docs/reference/compatibility.md.
+Each difference is listed here, and explained in docs/compatibility.md.
 """
 
 from __future__ import annotations
@@ -126,6 +126,6 @@ def test_deadlines_in_the_past_count_as_in_redis(session: Session, oracle: Oracl
 
 
 def test_each_difference_is_documented() -> None:
-    page = (Path(__file__).parents[3] / "docs/reference/compatibility.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/compatibility.md").read_text()
     for name in {name for differences in DIFFERENT.values() for name in differences}:
         assert re.sub(r".*\.|(?<=errorstat_).*", "", name) in page, name

@@ -15,7 +15,7 @@ from typing import Final
 TIMEOUT_S: Final = 120
 """Timeout of the producers and the web application, which never retry. It outlasts the run's long scripts.
 
-The workers have the settings of docs/guides/celery.md and nodejs.md, which the programs read from the pages.
+The workers have the settings of docs/job-queues.md and nodejs.md, which the programs read from the pages.
 """
 RESULT_S: Final = 60
 """Seconds for which the queues keep the result of a job."""

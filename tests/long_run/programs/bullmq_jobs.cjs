@@ -4,7 +4,7 @@ const { setTimeout } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
 const { report, role, say, serve, url } = require("./protocol.cjs");
 
-const page = readFileSync("docs/guides/nodejs.md", "utf8");
+const page = readFileSync("docs/nodejs.md", "utf8");
 const code = page.match(/^(?:const WAITING|export const workerOptions).*?^};/gms).join("\n");
 const withUrl = code.replaceAll("export ", "").replace("redis://127.0.0.1:6379/0", url);
 const { queueOptions, workerOptions } = new Function(`${withUrl}; return { queueOptions, workerOptions };`)();

@@ -26,7 +26,7 @@ from tests.modules.shards.cli.test_shards import settings as shard_settings
 
 pytestmark = pytest.mark.system
 
-GUIDE = Path(__file__).parents[3] / "docs/guides/change-feed.md"
+GUIDE = Path(__file__).parents[3] / "docs/change-feed.md"
 EXAMPLES = dict(re.findall(r"```python\n# (\S+)\n(.*?)```", GUIDE.read_text(), re.DOTALL))
 
 

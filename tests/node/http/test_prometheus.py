@@ -18,8 +18,8 @@ from tests.programs import PROMETHEUS, PROMTOOL
 
 DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
 RULES = DEPLOY / "prometheus" / "ironkv-alerts.yml"
-MONITORING = DEPLOY.parent / "docs" / "guides" / "monitoring.md"
-METRICS = DEPLOY.parent / "docs" / "reference" / "metrics.md"
+MONITORING = DEPLOY.parent / "docs" / "monitoring.md"
+METRICS = DEPLOY.parent / "docs" / "metrics.md"
 """Generated list, which also has the metrics of optional features."""
 
 

@@ -1,4 +1,4 @@
-"""Simulation of shards: real nodes move slots under faults, from one seed (docs/internals/testing.md).
+"""Simulation of shards: real nodes move slots under faults, from one seed (design/testing.md).
 
 A run lasts only a few simulated seconds. Its faults and requests are aimed at the steps of the moves, because
 random times would seldom meet one. Clocks, disks and threads are those of `tests.sim.whole`.

@@ -101,7 +101,7 @@ class Checks:
         self.epochs: dict[bytes, int] = {}
         self.answered = 0
         self.has_refused_session = False
-        """Whether a leader has refused a session for a reason that docs/reference/failover.md lists."""
+        """Whether a leader has refused a session for a reason that docs/guarantees.md lists."""
         self.has_withheld = False
         """Whether a node has applied an entry to a suspect state, whose replies it must not send."""
         self.outside: dict[str, float] = {}

@@ -4,7 +4,7 @@ A marked request may get the error, and has then not happened, which the check o
 other request may notice anything.
 
 After an exception in a timer or a periodic job, a node must exit with status 75 or ask for a restart, and the
-proxy must ask (docs/decisions/0026-faults-of-a-node.md). An operator restarts that process, at the end of the
+proxy must ask (design/faults-of-a-node.md). An operator restarts that process, at the end of the
 storm at the latest. Until then, any part of it may hang, but no reply may be wrong.
 """
 

@@ -1,4 +1,4 @@
-"""Each way out of docs/guides/migration.md, with the programs of Redis 8.8, Valkey 9.1 and Redis 7.0."""
+"""Each way out of docs/migration.md, with the programs of Redis 8.8, Valkey 9.1 and Redis 7.0."""
 
 from __future__ import annotations
 

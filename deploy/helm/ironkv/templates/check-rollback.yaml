@@ -11,7 +11,7 @@ for name in {{ prepend (include "ironkv.furtherShards" . | fromJsonArray) (inclu
     case $members in *"\"id\": \"$name-$number\""*)
       echo "$name-$number is a member of the cluster, but this revision has replicas={{ int .Values.replicas }}, so nothing was changed."
       echo "Helm now counts this rollback as pending. To end it, run 'helm rollback {{ .Release.Name }} -n {{ .Release.Namespace }}' without a number, which keeps the present revision."
-      echo "Then upgrade with the old values and the present replicas (docs/guides/kubernetes.md#roll-back)"; exit 1 ;;
+      echo "Then upgrade with the old values and the present replicas (docs/kubernetes.md#roll-back)"; exit 1 ;;
     esac
   done
 done

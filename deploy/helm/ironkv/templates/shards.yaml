@@ -3,7 +3,7 @@
 {{- $sections := include "ironkv.sections" . | fromJson -}}
 {{- if gt $shards 1 }}
 {{- if ne $sections.server.on_follower_write "redirect" }}
-{{- fail "shards need the proxy or clients of Redis Cluster: change your applications to one of these, and set onFollowerWrite=redirect (docs/guides/shards.md)" }}
+{{- fail "shards need the proxy or clients of Redis Cluster: change your applications to one of these, and set onFollowerWrite=redirect (ironkv/modules/shards/README.md)" }}
 {{- end }}
 {{- end }}
 {{- if and (gt $shards 1) (not .Values.restore.from) }}

@@ -50,7 +50,7 @@ connect to the others, so the rollout would stop there. The new proxies would re
 {{- end -}}
 {{- $size := toString .Values.persistence.size -}}
 {{- if ne $size (dig "metadata" "annotations" "ironkv/volume-size" $size $present) -}}
-{{- fail (printf "Kubernetes cannot change the volumes of a StatefulSet. Enlarge each claim with `kubectl patch pvc`, run `kubectl -n %s delete statefulset %s --cascade=orphan`, which keeps the pods running, and repeat this upgrade (docs/guides/kubernetes.md)" .Release.Namespace $name) -}}
+{{- fail (printf "Kubernetes cannot change the volumes of a StatefulSet. Enlarge each claim with `kubectl patch pvc`, run `kubectl -n %s delete statefulset %s --cascade=orphan`, which keeps the pods running, and repeat this upgrade (docs/kubernetes.md)" .Release.Namespace $name) -}}
 {{- end -}}
 {{- $pod := include "ironkv.nodePod" . -}}
 {{- $checksum := fromYaml $pod | toJson | sha256sum | trunc 12 -}}

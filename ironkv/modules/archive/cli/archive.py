@@ -378,7 +378,7 @@ def _outdated(facts: dict[str, Any], max_age_s: float | None) -> Iterator[str]:
             yield (
                 f"the newest write of {each['url']} is {_shown_age(age_s)}, so its age is unknown "
                 "(--max-age). Check this machine's clock, and whether the cluster time is ahead "
-                "(docs/guides/repair.md#the-cluster-time-is-ahead)"
+                "(docs/repair.md#the-cluster-time-is-ahead)"
             )
 
 

@@ -165,7 +165,7 @@ class UploaderSupervisor:
         if missing := [package for package in packages if find_spec(package) is None]:
             reason = (
                 f"the Python package {missing[0]} is missing on this node: install IronKV with the extra "
-                "`archive` (docs/guides/install.md), and restart the node"
+                "`archive` (docs/install.md), and restart the node"
             )
             log.error("archive.url is set, but %s", reason)
             self._archives.marks.note_own_failure(reason, is_lasting=True)

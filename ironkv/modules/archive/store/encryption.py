@@ -32,7 +32,7 @@ def optional(package: str) -> Any:
     except ImportError:
         raise NotInstalled(
             f"the Python package {package} is missing: install IronKV with the extra `archive` "
-            "(docs/guides/install.md)"
+            "(docs/install.md)"
         ) from None
 
 

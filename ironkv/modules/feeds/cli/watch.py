@@ -29,7 +29,7 @@ examples:
   ironkv watch user: --json | jq .key
   ironkv watch user: --after 1767225600000-0    # resumes after this record
 
-The command reads a change feed (docs/guides/change-feed.md), and continues through a failover. If it has \
+The command reads a change feed (docs/change-feed.md), and continues through a failover. If it has \
 missed changes, it prints a line that says so. A feed created with --create keeps recording after the \
 command exits: remove it with CHANGEFEED DROP."""
 

@@ -1,4 +1,4 @@
-"""CHANGEFEED: creates, drops and lists change feeds (docs/guides/change-feed.md).
+"""CHANGEFEED: creates, drops and lists change feeds (docs/change-feed.md).
 
 A change feed appends a *record* to a stream for each change of certain keys. Its *rule* says which keys and
 which stream. Each record holds the id of the previous record in the field `prev`, so that a reader can detect

@@ -211,7 +211,7 @@ def _check_source(cluster: ClusterClient, source: MigrationSource) -> str:
     if source.sentinels is None and isinstance(listeners, list) and listeners[1]:
         output.line(
             "Sentinel monitors this server. To keep migrating through failovers, see "
-            "docs/guides/migration.md#with-sentinel"
+            "docs/migration.md#with-sentinel"
         )
     logins = [source.server, *(source.sentinels.members if source.sentinels else ())]
     has_password = any(login.password is not None for login in logins)
@@ -518,7 +518,7 @@ def finish(
     elif name := statuses[0].get("migration_master_name"):
         addresses = ", ".join(format_address(each["host"], each["port"]) for each in members)
         output.line(f"clients: use a proxy, or replace the addresses of the Sentinels by {addresses}")
-        output.line(f"         the master's name is still {name}: see docs/guides/migration.md#with-sentinel")
+        output.line(f"         the master's name is still {name}: see docs/migration.md#with-sentinel")
     else:
         explain_addresses(weakest.source_address, members)
     index_copy.explain_followed(cluster)
@@ -565,7 +565,7 @@ def explain_addresses(source: str, members: Sequence[Mapping[str, Any]]) -> None
     """Print what to change in the clients of a cluster without shards. `members` are from RAFT MEMBERS."""
     addresses = ", ".join(f"{each['host']}:{each['port']}" for each in members)
     output.line(f"clients: replace {source} by {addresses}")
-    output.line("         docs/guides/connect.md says how clients find the leader")
+    output.line("         docs/clients.md says how clients find the leader")
 
 
 class _FollowingShard:

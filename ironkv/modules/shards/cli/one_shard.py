@@ -31,7 +31,7 @@ from ironkv.modules.shards.state.sharding import SHARDING, ShardHistory, Shardin
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.slot_ranges import ALL_SLOTS, bits_of, format_slots, ranges_of, slots_in
 
-ALL_TOGETHER = "restore all shards together (docs/guides/shards.md#back-up-and-restore)"
+ALL_TOGETHER = "restore all shards together (ironkv/modules/shards/README.md#back-up-and-restore)"
 _decode_histories: Final = unpacker_of(tuple[ShardHistory, ...])
 
 

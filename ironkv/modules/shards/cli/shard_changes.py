@@ -40,7 +40,7 @@ NO_SHARDS: Final = (
 UNJOINED: Final = (
     "this cluster serves no keys until it is a shard. If it is new, run "
     "`ironkv shards add ADDRESS --host FIRST_SHARD`. If it has lost its disks, restore it "
-    "(docs/guides/shards.md#repair-a-shard)"
+    "(ironkv/modules/shards/README.md#repair-a-shard)"
 )
 GO_ON: Final = (
     "The moves continue in the background. Watch them with `ironkv shards status`, or abort them with "
@@ -48,11 +48,12 @@ GO_ON: Final = (
 )
 LOST: Final = (
     "{name} has lost its state: its nodes no longer know that they form a shard. Stop the nodes, and "
-    "restore the shard (docs/guides/shards.md#repair-a-shard)"
+    "restore the shard (ironkv/modules/shards/README.md#repair-a-shard)"
 )
 MAY_BE_LOST: Final = (
     "{name} is empty, although cluster.sharded is set. If it has lost its disks, restore it instead "
-    "(docs/guides/shards.md#repair-a-shard). As a new first shard, it would report the lost keys as missing."
+    "(ironkv/modules/shards/README.md#repair-a-shard). As a new first shard, it would "
+    "report the lost keys as missing."
 )
 NO_SETTING: Final = (
     "Set cluster.sharded = true for the next start of {nodes}. Without this setting, {name} would serve "

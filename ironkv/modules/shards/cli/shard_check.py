@@ -23,7 +23,7 @@ from ironkv.system.units import duration
 
 NOT_COUNTING: Final = "ERR this node counts no requests"
 """Beginning of the reply to SHARDS CHECK from a node without `cluster.sharded`."""
-GUIDE: Final = "docs/guides/shards.md#check-the-applications"
+GUIDE: Final = "ironkv/modules/shards/README.md#check-the-applications"
 
 
 @dataclass(slots=True)

@@ -170,7 +170,8 @@ def run(options: argparse.Namespace) -> int:
     problems = [f"{row['name']} has no leader that answers" for row in rows if row["leader"] is None]
     problems += [shard_changes.LOST.format(name=row["name"]) for row in rows if row["lost"]]
     problems += [
-        f"{row['name']} has stopped serving: {row['stopped']}. See docs/guides/shards.md#a-shard-has-stopped"
+        f"{row['name']} has stopped serving: {row['stopped']}. "
+        "See ironkv/modules/shards/README.md#a-shard-has-stopped"
         for row in rows
         if row["stopped"]
     ]

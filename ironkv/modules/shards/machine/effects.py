@@ -12,7 +12,7 @@ state that it expects, and does nothing in any other state.
 
 A step is always alone in its log entry. So the served slots cannot change between two writes of one entry,
 and `slot_fence` needs to check them only once per entry. The numeric tags and the order of the fields are
-part of the log format (docs/internals/data-format.md).
+part of the log format (design/data-format.md).
 """
 
 from __future__ import annotations

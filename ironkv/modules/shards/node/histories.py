@@ -120,7 +120,8 @@ class HistoryCheck:
 
     def _log_stop(self) -> None:
         log.error(
-            "this node has stopped serving: %s. See docs/guides/shards.md#a-shard-has-stopped", self.reason
+            "this node has stopped serving: %s. See ironkv/modules/shards/README.md#a-shard-has-stopped",
+            self.reason,
         )
 
     def poll(self) -> None:

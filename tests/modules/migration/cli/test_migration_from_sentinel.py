@@ -1,4 +1,4 @@
-"""The steps "With Sentinel" of docs/guides/migration.md on real servers, under a writer, as primaries die."""
+"""The steps "With Sentinel" of docs/migration.md on real servers, under a writer, as primaries die."""
 
 from __future__ import annotations
 
