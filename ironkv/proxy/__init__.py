@@ -12,6 +12,7 @@ the code in this order:
     client/    what the proxy does for one client; start with `client.client` and `client.backend`
     cluster/   what all clients share: the leaders, the sessions, and the means to connect to a node
     core       has the options, the clock and the list of clients, whose memory `client_buffers` limits
+    subscribe_order  makes writes wait for an earlier SUBSCRIBE of another client
     requests   says how the proxy must handle each command
     replies    has the replies that the proxy recognizes, changes or makes itself
     frontend   lets one of IronKV's optional modules take over the connections of clients

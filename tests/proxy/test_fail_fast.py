@@ -175,7 +175,7 @@ def test_a_stranger_cannot_fill_the_memory_with_names_of_channels(make_cluster: 
     disguised = encode(["GET", encode(["SUBSCRIBE", "a"]) * 100])
     site.client.connection.data_received(disguised * 3 + encode(["SUBSCRIBE", "b"]))
     assert site.codes(ms=100) == [DOWN] * 3
-    assert not site.proxy.proxy.pending_channels
+    assert not site.proxy.proxy.subscribe_order.channels
 
 
 def test_the_pipeline_of_a_stranger_does_not_block_the_event_loop(make_cluster: Maker) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.proxy.client.dispatcher import Dispatcher
-from ironkv.proxy.core import SUBSCRIBING_MAX_S
+from ironkv.proxy.subscribe_order import SUBSCRIBING_MAX_S
 from tests.node.virtual import Client, Cluster, Maker
 from tests.proxy.test_client_limits import MEGABYTE, configure
 from tests.proxy.virtual import Application, VirtualProxy
@@ -178,7 +178,7 @@ def test_the_first_request_of_a_stranger_holds_up_no_write(proxy: VirtualProxy, 
     proxy.client()
     stranger = Application(proxy, "127.0.0.1" if obstacle == "password" else "192.0.2.1", settles=False)
     stranger.connection.data_received(encode(["SUBSCRIBE", "a"]))
-    assert not proxy.proxy.subscribing
+    assert not proxy.proxy.subscribe_order.pending
 
 
 def test_a_stranger_who_was_expected_to_need_no_password_holds_up_no_write(
@@ -189,10 +189,10 @@ def test_a_stranger_who_was_expected_to_need_no_password_holds_up_no_write(
     proxy.proxy.is_default_user_open = True
     stranger = Application(proxy, "127.0.0.1", settles=False)
     stranger.connection.data_received(encode(["SUBSCRIBE", "a"]))
-    assert proxy.proxy.subscribing
+    assert proxy.proxy.subscribe_order.pending
     monkeypatch.setattr(Dispatcher, "dispatch", lambda self: False)
     proxy.cluster.settle()
-    assert not proxy.proxy.subscribing
+    assert not proxy.proxy.subscribe_order.pending
 
 
 def test_a_paused_former_subscriber_holds_up_no_write(proxy: VirtualProxy, app: Application) -> None:

@@ -200,14 +200,14 @@ class ProxyClient(ClientPart):
         if self._client.is_at_rest and not self._requests and self._sender.send_from_rest(data):
             return True
         # Look for SUBSCRIBE in the raw bytes. The request stays unparsed while an earlier one is in flight,
-        # and the writes of other clients could overtake it meanwhile (`ProxyCore.is_behind_subscription`).
+        # and the writes of other clients could overtake it meanwhile (`subscribe_order`).
         is_logged_in = self._state.is_logged_in
         may_subscribe = is_logged_in or self._keeper.expects_no_login
         if may_subscribe and has_subscribe(data) and not self._socket.closing:
             self._queue.is_subscribing = is_logged_in
             self._queue.has_unparsed_subscribe = True
             # No limit covers the channels' names, so those of a client that may be a stranger are not kept.
-            self._proxy.begin_subscribing(self, data if is_logged_in else b"")
+            self._proxy.subscribe_order.begin(self, data if is_logged_in else b"")
         return False
 
     def wait_for_tick(self) -> None:
@@ -257,6 +257,7 @@ class ProxyClient(ClientPart):
         """
         socket = self._socket
         shards = self._proxy.shards
+        order = self._proxy.subscribe_order
         self._client.is_at_rest = False
         has_parsed = False
         while not socket.closing:
@@ -268,7 +269,7 @@ class ProxyClient(ClientPart):
 
             # 1. Wait for the application to read its replies. That wait is not the leader's fault.
             if socket.is_slow and socket.must_pause():
-                self._proxy.end_subscribing(self)  # it has neither a subscription nor a waiting SUBSCRIBE
+                order.end(self)  # it has neither a subscription nor a waiting SUBSCRIBE
                 self._queue.unserved_since = None
                 if self._client.wave is not None:
                     self._client.wave.restart_deadline()
@@ -288,14 +289,14 @@ class ProxyClient(ClientPart):
                     socket.flush()
                     continue
                 if not backend.is_running:  # a SUBSCRIBE behind a blocked command may never come
-                    self._proxy.end_subscribing(self)
+                    order.end(self)
                 if socket.ending and self._queue.is_blocked:
                     self._sender.leave_blocked()
                 return
             if self._subscriptions.is_changing:
                 return
-            if self._proxy.subscribing and not (self._requests or self._queue.has_unparsed_subscribe):
-                self._proxy.end_subscribing(self)  # a busy client may not come to rest for seconds
+            if order.pending and not (self._requests or self._queue.has_unparsed_subscribe):
+                order.end(self)  # a busy client may not come to rest for seconds
 
             # 3. Refill the queue.
             if socket.is_gathering and not self._requests:
@@ -325,8 +326,7 @@ class ProxyClient(ClientPart):
                 if not self._dispatcher.connect_idle():
                     return
             else:
-                if self._proxy.subscribing:
-                    self._proxy.end_subscribing(self)
+                order.end(self)
                 self._queue.rest()
                 self._client.is_at_rest = self._client.passes_unseen
                 return

@@ -1,0 +1,105 @@
+"""Makes the writes of all clients wait for a SUBSCRIBE that has reached the proxy before them.
+
+Celery subscribes to the result of a task, and sends the task on another connection without waiting for the
+confirmation. With Redis, that is safe in practice. Through the proxy, a subscription takes several round
+trips, so the result could be published first, and Celery would wait for it forever.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Sequence
+from itertools import chain, islice
+from typing import Final
+
+from ironkv.proxy.cluster.known_shards import KnownShards
+from ironkv.proxy.requests import plan_group
+from ironkv.request_rules.refusals import QueuedCommands
+from ironkv.state.commands.table import Args
+
+SUBSCRIBING_MAX_S: Final = 3.0
+"""Maximum seconds for which a SUBSCRIBE delays the writes of other clients, once a leader is reached."""
+_find_channels: Final = re.compile(rb"\r\nsubscribe\r\n\$\d+\r\n([^\r]*)", re.IGNORECASE).findall
+"""Returns the first channel of each SUBSCRIBE in a chunk of unparsed requests."""
+
+
+class SubscribeOrder:
+    """Subscriptions that are not in effect yet, and the requests that wait for them."""
+
+    def __init__(self, shards: KnownShards, now: Callable[[], float], wake: Callable[[], None]) -> None:
+        """`now` returns `ProxyCore.now`. `wake` is called when waiting requests may be able to continue."""
+        self._shards = shards
+        self._now = now
+        self._wake = wake
+        self.pending: dict[object, tuple[float, list[bytes]]] = {}
+        """Clients whose SUBSCRIBE is not in effect yet, each with (the time of its arrival, the channels)."""
+        self.channels: Counter[bytes] = Counter()
+        """Those channels of all clients."""
+        self._held: dict[object, tuple[Args, float]] = {}
+        """Clients that wait, each with (its first request, the time since which that request has waited)."""
+
+    def begin(self, client: object, data: bytes) -> None:
+        """Record that `data` has brought a SUBSCRIBE. Other clients' writes wait for `end`."""
+        now = self._now()
+        arrived_at, channels = self.pending.setdefault(client, (now, []))
+        if now - arrived_at < SUBSCRIBING_MAX_S:  # a client that keeps subscribing must not fill memory
+            found = _find_channels(data)
+            channels += found
+            self.channels.update(found)
+
+    def end(self, client: object) -> None:
+        """Release the writes that wait for this client's subscriptions, if there are any."""
+        if client not in self.pending:
+            return
+        _, channels = self.pending.pop(client)
+        for channel in channels:
+            self.channels[channel] -= 1
+            if not self.channels[channel]:
+                del self.channels[channel]
+        self._wake()
+
+    def forget(self, client: object) -> None:
+        """Remove a client that has been closed."""
+        self._held.pop(client, None)
+        self.end(client)
+
+    def involves(self, client: object) -> bool:
+        """Return whether a client is subscribing, or waits for one that is."""
+        return client in self.pending or (bool(self.pending) and client in self._held)
+
+    def holds_back(
+        self, client: object, requests: Sequence[Args], size: int, transaction: QueuedCommands | None = None
+    ) -> bool:
+        """Return whether a client's first `size` requests must wait. If so, the caller must ask again.
+
+        Reads wait only if one of their arguments is the name of the channel. To wait for tasks that are
+        already running, Celery subscribes, and then checks with GET or MGET whether the results are stored.
+        If the read came first, a worker behind another proxy could store and publish a result in between.
+        """
+        held = self._held.pop(client, None)
+        # A client that is subscribing itself never waits, or two such clients would wait for each other.
+        if not self.pending or client in self.pending:
+            return False
+        _, recorded, _ = plan_group(islice(requests, size), transaction)
+        if not recorded and self.channels.keys().isdisjoint(chain.from_iterable(islice(requests, size))):
+            return False
+        if held is None or held[0] is not requests[0]:
+            held = requests[0], self._now()
+        if not self._has_earlier_subscribe(held[1]):
+            return False
+        self._held[client] = held
+        return True
+
+    def _has_earlier_subscribe(self, since: float) -> bool:
+        """Return whether a SUBSCRIBE from before the time `since` still delays requests.
+
+        A later one does not count, or a steady stream of new subscribers could hold back all writes.
+        """
+        # No subscription can take effect while the proxy reaches no leader, so the time then begins anew.
+        leader_found_at = max(shard.tracker.found_at for shard in self._shards.all)
+        now = self._now()
+        return any(
+            arrived_at <= since and now - max(arrived_at, leader_found_at) < SUBSCRIBING_MAX_S
+            for arrived_at, _ in self.pending.values()
+        )
