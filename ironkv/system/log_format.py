@@ -4,12 +4,37 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 import sys
 from datetime import UTC, datetime
+from typing import Final
 
 from ironkv.system.log_output import LogOutput
 
 TEXT = "%(asctime)s %(levelname)-7s %(name)s: %(message)s"
+_CONTROLS: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+"""Characters that end a line, command a terminal, or change the direction of the text."""
+
+
+def _escaped(text: str) -> str:
+    return _CONTROLS.sub(lambda found: ascii(found[0])[1:-1], text)
+
+
+class TextLines(logging.Formatter):
+    """Formatter for text, in which only the first line of a record begins in the first column.
+
+    A message may contain the text of a client, such as a user name or an argument of `redis.log`. So control
+    characters are escaped as in Python, and the lines of a traceback are indented.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(TEXT)
+
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802
+        return _escaped(super().formatMessage(record))
+
+    def format(self, record: logging.LogRecord) -> str:
+        return "\n  ".join(map(_escaped, super().format(record).split("\n")))
 
 
 class JsonLines(logging.Formatter):
@@ -27,7 +52,8 @@ class JsonLines(logging.Formatter):
         }
         if record.exc_info:
             line["error"] = self.formatException(record.exc_info)
-        return json.dumps(line, ensure_ascii=False)
+        # JSON itself only escapes the control characters of ASCII.
+        return _CONTROLS.sub(lambda found: f"\\u{ord(found[0]):04x}", json.dumps(line, ensure_ascii=False))
 
 
 def begin(level: str, format_: str, file: str = "") -> LogOutput:
@@ -46,6 +72,6 @@ def begin(level: str, format_: str, file: str = "") -> LogOutput:
         last_words.setLevel(logging.CRITICAL)
         handlers.append(last_words)
     for handler in handlers:
-        handler.setFormatter(JsonLines() if format_ == "json" else logging.Formatter(TEXT))
+        handler.setFormatter(JsonLines() if format_ == "json" else TextLines())
     logging.basicConfig(level=level.upper(), handlers=handlers)
     return output

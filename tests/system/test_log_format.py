@@ -1,4 +1,4 @@
-"""Log lines as JSON."""
+"""Log lines as text and as JSON."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 import logging
 import sys
 
-from ironkv.system.log_format import JsonLines
+from ironkv.system.log_format import JsonLines, TextLines
 
 
 def test_json_line_has_all_fields() -> None:
@@ -27,3 +27,28 @@ def test_json_line_has_all_fields() -> None:
         "logger": "ironkv.node",
         "message": "it broke",
     }
+
+
+FORGED = "x\n2027-01-05 10:00:00,000 CRITICAL ironkv: forged\r\x1b[2J\x9b1m\x85\u2028\u202e größe"
+
+
+def record_of_a_client() -> logging.LogRecord:
+    try:
+        raise ValueError(FORGED)
+    except ValueError:
+        return logging.LogRecord("ironkv", logging.ERROR, "x.py", 1, "user %s", (FORGED,), sys.exc_info())
+
+
+def test_client_cannot_forge_a_line_of_text() -> None:
+    first, *traceback = TextLines().format(record_of_a_client()).split("\n")
+    assert first.endswith(
+        r"user x\n2027-01-05 10:00:00,000 CRITICAL ironkv: forged\r\x1b[2J\x9b1m\x85\u2028\u202e größe"
+    )
+    assert traceback[0] == "  Traceback (most recent call last):"
+    assert all(line.startswith("  ") and line.isprintable() for line in traceback)
+
+
+def test_json_line_has_no_control_characters() -> None:
+    text = JsonLines().format(record_of_a_client())
+    assert text.isprintable()
+    assert json.loads(text)["message"] == f"user {FORGED}"
