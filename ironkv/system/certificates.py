@@ -254,7 +254,7 @@ def _validity(files: Files) -> dict[str, Validity]:
     """Return the validity of each certificate, and of the issuer that expires first. Raises TlsError."""
     chains = {name: _read(setting, path) for name, setting, path in _own_certificates(files)}
     found = {name: Validity(chain[0].not_before, chain[0].not_after) for name, chain in chains.items()}
-    trusted = _read("tls.ca_cert_file", files.authority) if files.authority else []
+    trusted = _read("tls.ca_cert_file", files.authority, is_bundle=True) if files.authority else []
     needed: list[x509.Certificate] = []
     for chain in chains.values():
         names = {each.issuer for each in chain}
@@ -267,9 +267,9 @@ def _validity(files: Files) -> dict[str, Validity]:
     return found
 
 
-def _read(setting: str, path: str) -> list[x509.Certificate]:
+def _read(setting: str, path: str, *, is_bundle: bool = False) -> list[x509.Certificate]:
     try:
-        found = x509.parse(Path(path).read_bytes())
+        found = x509.parse(Path(path).read_bytes(), is_bundle=is_bundle)
     except OSError as error:
         raise TlsError(f"{setting} {path}: {error.strerror}") from error
     except ValueError as error:

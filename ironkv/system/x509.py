@@ -1,20 +1,17 @@
 """Reads the validity period, the issuer and the subject of the certificates in a PEM file.
 
-Python's `ssl` module only exposes these fields for the peer of a connection, so this module parses them
-itself (RFC 5280, section 4.1). It does not verify certificates.
+Python's `ssl` module only exposes these fields for the peer of a connection. This module does not verify
+certificates.
 """
 
 from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Iterator
-from datetime import UTC, datetime
+import warnings
 from typing import Final, NamedTuple
 
-_PEM: Final = re.compile(rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----([^-]+)-----END")
-_VERSION_TAG: Final = 0xA0
-_UTC_TIME_TAG: Final = 0x17
+_PEM: Final = re.compile(rb"-----BEGIN (TRUSTED |X509 )?CERTIFICATE-----([^-]+)-----END")
 
 
 class Certificate(NamedTuple):
@@ -26,32 +23,37 @@ class Certificate(NamedTuple):
     not_after: int
 
 
-def parse(pem: bytes) -> list[Certificate]:
-    """Return the certificates of a file in their order. Raises ValueError."""
-    return [_certificate(base64.b64decode(text)) for text in _PEM.findall(pem)]
+def parse(pem: bytes, *, is_bundle: bool = False) -> list[Certificate]:
+    """Return the certificates of a file in their order. Raises ValueError.
+
+    The library `cryptography` is stricter than OpenSSL. A bundle of authorities may have an old root that
+    only OpenSSL accepts. With `is_bundle`, such a root is left out, so that it cannot block a renewal.
+    """
+    found = []
+    for label, text in _PEM.findall(pem):
+        der = base64.b64decode(text)
+        if label == b"TRUSTED ":  # `openssl x509 -trustout` appends its settings to the certificate
+            der = der[: 4 + int.from_bytes(der[2:4])]
+        try:
+            found.append(_certificate(der))
+        except ValueError:
+            if not is_bundle:
+                raise
+    return found
 
 
 def _certificate(der: bytes) -> Certificate:
-    (_, whole), *_ = _elements(der)
-    (_, signed), *_ = _elements(whole)
-    _, _, issuer, validity, subject, *_ = (body for tag, body in _elements(signed) if tag != _VERSION_TAG)
-    not_before, not_after = (_time(*each) for each in _elements(validity))
-    return Certificate(issuer, subject, not_before, not_after)
+    from cryptography import x509  # a node without TLS saves the memory of this library
 
-
-def _elements(der: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the tag and the content of each element of a DER sequence."""
-    while der:
-        tag, size = der[:2]
-        start = 2
-        if size & 0x80:
-            start += size & 0x7F
-            size = int.from_bytes(der[2:start])
-        yield tag, der[start : start + size]
-        der = der[start + size :]
-
-
-def _time(tag: int, text: bytes) -> int:
-    if tag == _UTC_TIME_TAG:
-        text = (b"19" if text[:2] >= b"50" else b"20") + text
-    return int(datetime.strptime(text.decode(), "%Y%m%d%H%M%SZ").replace(tzinfo=UTC).timestamp())
+    # The library warns about details that OpenSSL accepts, such as the serial number 0 of Go Daddy's roots.
+    warnings.filterwarnings("ignore", module=re.escape(__name__))
+    try:
+        loaded = x509.load_der_x509_certificate(der)
+    except x509.InvalidVersion as error:
+        raise ValueError(str(error)) from None
+    return Certificate(
+        loaded.issuer.public_bytes(),
+        loaded.subject.public_bytes(),
+        int(loaded.not_valid_before_utc.timestamp()),
+        int(loaded.not_valid_after_utc.timestamp()),
+    )
