@@ -11,7 +11,8 @@ Read `data_dir` first. docs/offline-tools.md shows the tools from the outside.
 
     data_dir       opens and locks a directory, and rebuilds its state
     data_source    what a directory, a backup and an archive have in common
-    dump           `ironkv dump`, with the helpers `key_listing`, `log_listing`, `state_listing` and `one_key`
+    dump           `ironkv dump`, with the helpers `key_listing`, `log_listing`, `state_listing`, `one_key`
+                   and `csv_cells`
     undo           the option `--without`: replays the log without a mistaken command, with `undo_report`
     verify         `ironkv verify`: checks directories, and compares them
     compact        `ironkv compact`: replaces old entries with a snapshot, and shrinks the files

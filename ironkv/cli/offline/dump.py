@@ -7,7 +7,6 @@
 from __future__ import annotations
 
 import argparse
-import csv
 import heapq
 import json
 import sys
@@ -22,6 +21,7 @@ from ironkv.cli import arguments, output
 from ironkv.cli.arguments import UnixMs, WithinEntry
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline import key_listing
+from ironkv.cli.offline.csv_cells import write_rows
 from ironkv.cli.offline.data_dir import CannotApply
 from ironkv.cli.offline.data_source import DataSource, open_backup
 from ironkv.cli.offline.key_listing import Key
@@ -31,6 +31,7 @@ from ironkv.cli.offline.undo import replay_without
 from ironkv.cli.output import as_json, counted, out, quoted, shown, styled, table, utc_time
 from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry
+from ironkv.resp.quoting import decode_text
 from ironkv.state.commands.scripting.effects import EVICTIONS
 from ironkv.state.keyspace.keyspace import DATABASES
 from ironkv.state.machine.state_machine import StateMachine
@@ -235,7 +236,7 @@ def _print_entry(entry: _SelectedEntry, form: str, *, is_committed: bool) -> Non
                 sys.stdout.buffer.write(encode([b"SELECT", b"%d" % database]) + encode(command))
     elif form == "csv":
         head = index, term, stamp_ms, int(is_committed)
-        csv.writer(sys.stdout).writerows([*head, db, *map(shown, words)] for _, db, words in lines)
+        write_rows([*head, db, *map(shown, words)] for _, db, words in lines)
     else:
         after_place = f"{' ' if is_committed else '?'} t{term} {utc_time(stamp_ms)}"
         for position, database, words in lines:
@@ -332,9 +333,8 @@ def _keys(keys: Iterable[Key], options: argparse.Namespace) -> None:
         for key in keys:
             print(json.dumps(_row(key)))
     elif options.format == "csv":
-        writer = csv.writer(sys.stdout)
-        writer.writerow(["db", "key", "type", "encoding", "elements", "bytes", "deadline_ms"])
-        writer.writerows(_row(key).values() for key in keys)
+        write_rows([["db", "key", "type", "encoding", "elements", "bytes", "deadline_ms"]])
+        write_rows(_row(key).values() for key in keys)
     else:
         columns = "db", "key", "type", "encoding", ">elements", ">bytes", "expires"
         output.print_long_table(columns, map(_cells, keys))
@@ -355,17 +355,22 @@ def _values(keys: Sequence[Key], options: argparse.Namespace) -> None:
         _as_commands(keys)
         return
     if options.format == "csv":
-        writer = csv.writer(sys.stdout)
-        writer.writerows(parts for key in keys for parts in _parts(key_listing.plain(key.value), 0))
+        write_rows(parts for key in keys for parts in _parts(key_listing.plain(key.value, _field), 0))
         return
     for key in keys:
         where = f"  db{key.database}  {key.type} ({key.encoding})"
         out.print(styled(shown(key.name), where, "bold"), soft_wrap=True)
         expires = f", expires {utc_time(key.deadline_ms)}" if key.deadline_ms else ""
         out.print(counted(key.elements, key.unit.removesuffix("s")) + expires)
-        _value(key_listing.plain(key.value), 0 if options.full else VALUE_SHOWN)
+        _value(key_listing.plain(key.value, _field), 0 if options.full else VALUE_SHOWN)
         for field, deadline_ms in _field_deadlines(key).get("field_deadlines_ms", {}).items():
             print(f"  {field} expires {utc_time(deadline_ms)}")
+
+
+def _field(name: bytes) -> str:
+    """Return the name of a field or member for one line. It is quoted unless it is printable UTF-8."""
+    text = decode_text(name)
+    return text if text.isprintable() and not text.startswith('"') else quoted(name)
 
 
 def _field_deadlines(key: Key) -> dict[str, dict[str, int]]:

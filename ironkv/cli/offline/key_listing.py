@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import compress
 from math import isfinite
@@ -111,12 +111,16 @@ def named(keyspace: Keyspace, name: bytes, database: int | None = None) -> Itera
             yield Key(db.index, name, value, db.deadline(name))
 
 
-def plain(value: Value) -> Any:
-    """Return the value as bytes, a list or a dict, for `output.as_json`, which quotes the bytes."""
+def plain(value: Value, as_text: Callable[[bytes], str] | None = None) -> Any:
+    """Return the value as bytes, a list or a dict, for `output.as_json`, which quotes the bytes.
+
+    `as_text` converts the names in a dict. The default suits JSON, which escapes control characters itself.
+    """
+    as_text = as_text or _text
     listed = type_of(value).listed(value)
     if not isinstance(listed, dict):
         return listed
-    return {_text(name): _number(item) if type(item) is float else item for name, item in listed.items()}
+    return {as_text(name): _number(item) if type(item) is float else item for name, item in listed.items()}
 
 
 def _text(name: bytes) -> str:
