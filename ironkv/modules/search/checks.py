@@ -18,7 +18,10 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
 
 def _broken_indexes(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     for node in nodes:
-        if (count := node.number("search_broken_indexes")) > 0:
+        count = node.number("search_broken_indexes")
+        if count > 0 and (problem := node.info.get("search_engine_problem")):
+            yield warning("search", f"all queries of indexes fail on {node.id}, because {problem}")
+        elif count > 0:
             name = node.info.get("search_first_broken_index", "INDEX")
             subject = f"the index {name} is" if count == 1 else f"{count} indexes, such as {name}, are"
             yield warning(

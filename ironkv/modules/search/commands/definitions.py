@@ -25,7 +25,7 @@ from ironkv.modules.search.commands.schema import (
     parse_alter,
     parse_create,
 )
-from ironkv.modules.search.commands.views import catalog_of, definition_of, no_such_index
+from ironkv.modules.search.commands.views import catalog_of, definition_of, engine_problem_of, no_such_index
 from ironkv.modules.search.state.indexer import document_at
 from ironkv.modules.search.state.indexes import (
     INDEXED_DATABASE,
@@ -45,7 +45,7 @@ from ironkv.state.commands.table import (
     cost_of_arguments,
     prefixes_of,
 )
-from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.keyspace.size_count import idle_bytes
 from ironkv.state.tables import users
 from ironkv.state.tables.registry import Tables
@@ -92,7 +92,13 @@ def _long_paths(db: Database) -> LongPaths:
     return LongPaths.COMPILE if db.keyspace.limits is None else LongPaths.REFUSE
 
 
-@command("FT.CREATE", -2, WRITE, f"{_WRITE} denyoom", check=_preview)
+def _check_engine(args: Args, keyspace: Keyspace) -> None:
+    """Reject a new index that this node could not build. An index that is in the log is always applied."""
+    if problem := engine_problem_of(keyspace):
+        raise CommandError(f"ERR this node cannot create an index, because {problem}")
+
+
+@command("FT.CREATE", -2, WRITE, f"{_WRITE} denyoom", check=_preview, leader_check=_check_engine)
 def ft_create(db: Database, args: Args, now_ms: int) -> Reply:
     """Create an index.
 

@@ -188,7 +188,8 @@ def _errors_of_index(index: LocalIndex | None, layers: list[IndexContents]) -> d
     """Return the failures of an index. For a broken index, that is the key which has broken it."""
     if index is None or index.breakage is None:
         return _errors_of_field(layers, None)
-    return _errors(1, index.breakage.key, index.breakage.explained(index.definition.name))
+    key = b"N/A" if index.breakage.key is None else index.breakage.key
+    return _errors(1, key, index.breakage.explained(index.definition.name))
 
 
 def _errors_of_field(layers: list[IndexContents], position: int | None) -> dict[bytes, Reply]:

@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.errors import CommandError
 from ironkv.modules.search.state.indexer import (
+    Breakage,
     DraftChanges,
     Indexer,
     LocalIndex,
@@ -128,6 +129,8 @@ def view_of(db: Database, name: bytes, *, apart_max: int | None = None) -> Index
     """
     definition = definition_of(db, name)
     keyspace = db.keyspace
+    if problem := engine_problem_of(keyspace):
+        raise IndexBroken(f"ERR {Breakage(None, problem).explained(definition.name)}")
     indexed = keyspace.database(INDEXED_DATABASE)
     index = local_index(keyspace, definition)
     if index is not None and not index.is_building:
@@ -175,6 +178,11 @@ def _catch_up(index: LocalIndex, indexer: Indexer) -> None:
 def settings_of(db: Database) -> QuerySettings | None:
     """Return this node's settings for queries; None outside of a node."""
     return _indexer(db.keyspace).settings
+
+
+def engine_problem_of(keyspace: Keyspace) -> str:
+    """Return why this node cannot build or query indexes, or "" if it can."""
+    return _indexer(keyspace).engine_problem
 
 
 def _indexer(keyspace: Keyspace) -> Indexer:

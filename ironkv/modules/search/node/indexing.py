@@ -399,6 +399,8 @@ class Indexing(Feature, Observer):
         worst = max(status.indexes, key=lambda each: each.failed_documents, default=None)
         if worst is not None and worst.failed_documents:
             yield "search_most_failures_in", worst.name
+        if self.indexer.engine_problem:
+            yield "search_engine_problem", self.indexer.engine_problem
         if status.broken:
             yield "search_first_broken_index", next(each.name for each in status.indexes if each.is_broken)
 

@@ -9,6 +9,7 @@ on whether some of them are uncommitted. A query makes no lasting change, so it 
 Reading order
     indexes          the replicated table of definitions and aliases
     indexer          updates the contents when keys change
+    requirements     tells whether this machine can load the modules below
     contents         numbers the documents of an index, and has a data structure for each field:
                      `postings` for tags and words, `columns` for numbers and coordinates, and `vectors`
     extraction       reads the indexed values from a document, using `loading`, `text` and `literals`.
