@@ -71,6 +71,7 @@ NIGHT = {
     ),
     "applications behind two proxies, with growth": (sys.executable, "-m", "tests.applications.growth"),
     "the guides with the newest libraries": ("tools/newest-libraries",),
+    "the tests with the oldest libraries": ("tools/oldest-libraries",),
     "change feeds in virtual time": ("tools/sim", "--feeds", "--seeds", "1000"),
     "change feeds under kills": (sys.executable, "-m", "tests.modules.feeds"),
     "a large migration from Redis": (sys.executable, "-m", "tests.modules.migration"),
