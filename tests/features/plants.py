@@ -8,7 +8,7 @@ PLANTS = (
     Plant(
         "health: a follower that stores nothing looks healthy",
         "features/health/recent.py",
-        "self._age_s(each.match)",
+        "self._behind_s(each.match)",
         "0",
         ("tests/features/test_health.py",),
     ),

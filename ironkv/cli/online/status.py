@@ -241,8 +241,9 @@ def lag(node: NodeStatus, leader: NodeStatus | None) -> int | None:
     """Return how many log entries a follower lacks on disk, as far as the leader knows; None if unknown."""
     if leader is None or node is leader:
         return None
-    match = next((each["match"] for each in leader.members if each["id"] == node.id), None)
-    return None if match is None else max(leader.number("raft_last_index") - int(match), 0)
+    # A new leader has a `match` of 0 for a follower that has not answered yet, whatever the follower holds.
+    match = next((int(each["match"] or 0) for each in leader.members if each["id"] == node.id), 0)
+    return max(leader.number("raft_last_index") - match, 0) if match else None
 
 
 # -- tables

@@ -82,6 +82,8 @@ class RecentPast(Feature):
         self._samples = deque([self._sample()], maxlen=RECENT_S // SAMPLE_EVERY_S)
         self._last_indexes: deque[tuple[float, int]] = deque(maxlen=RECENT_S)
         """(Monotonic time in ms, last index of the log), for each second in which the log has grown."""
+        self._role_since_ms = 0.0
+        """Monotonic time at which this node's role, term or leader last changed."""
         self.cpu = CpuMeter()
         self.group.events.role_changed.subscribe(self._on_role)
         self.group.cron.every(0.0, lambda: self.cpu.sample(self.group.cron.now_s))
@@ -98,6 +100,7 @@ class RecentPast(Feature):
         self._is_saved = False
 
     def _on_role(self) -> None:
+        self._role_since_ms = self.group.scheduler.monotonic_ms()
         core = self.group.driver.core
         if core.leader is None:
             return
@@ -183,6 +186,16 @@ class RecentPast(Feature):
             since_ms = at_ms
         return int((now_ms - since_ms) / 1000)
 
+    def _behind_s(self, match: int) -> int:
+        """Return the seconds, at least, by which a follower that has confirmed the index `match` is behind.
+
+        A new leader starts with a `match` of 0 for each follower, although the follower may have nearly the
+        whole log. All that the leader knows then is that the follower has confirmed nothing in this term.
+        """
+        if match:
+            return self._age_s(match)
+        return min(self._age_s(0), int((self.group.scheduler.monotonic_ms() - self._role_since_ms) / 1000))
+
     # -- reports
 
     @reports("health")
@@ -204,7 +217,7 @@ class RecentPast(Feature):
         yield "recent_stalls", sum(count for largest, count in late_us.buckets() if largest > STALL_US)
         if self.group.leading:
             followers = self.group.driver.core.followers
-            behind = (f"{name}={self._age_s(each.match)}" for name, each in followers.items())
+            behind = (f"{name}={self._behind_s(each.match)}" for name, each in followers.items())
             yield "raft_behind_seconds", ",".join(behind)
             yield "raft_unapplied_seconds", self._age_s(self.group.machine.applied)
 

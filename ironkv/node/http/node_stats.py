@@ -114,7 +114,10 @@ def _raft(node: Node) -> dict[str, Any]:
 
 
 def _nodes(node: Node) -> list[dict[str, Any]]:
-    """Return the members. On the leader, `lag` is the number of entries that a member lacks on disk."""
+    """Return the members. On the leader, `lag` is the number of entries that a member lacks on disk.
+
+    It is None until the member has confirmed an entry to this leader.
+    """
     raft = raft_status(node.group)
     ports = {**node.group.address_book.http_ports, node.settings.node.id: node.settings.http.port}
     peers = node.group.address_book.peers
@@ -125,7 +128,7 @@ def _nodes(node: Node) -> list[dict[str, Any]]:
             "peer_host": peers.get(member.id, (member.host,))[0],
             # A member that is still loading has not told its port yet, and most have the default one.
             "http_port": ports.get(member.id, http_port_of(member.port)),
-            "lag": None if member.match is None else raft.last_index - member.match,
+            "lag": raft.last_index - member.match if member.match else None,
         }
         for member in raft.nodes
     ]
