@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast
 
+from ironkv.errors import NotAvailable
+from ironkv.replication.leadership.redirects import READ_ONLY_REPLICA
 from ironkv.server.connection import Connection
 from ironkv.state.commands.table import TABLE, Route
 from ironkv.system.hangup import ClosedTransport
@@ -12,6 +14,7 @@ from ironkv.system.hangup import ClosedTransport
 if TYPE_CHECKING:
     import asyncio
 
+    from ironkv.resp.replies import Reply
     from ironkv.server.server import Server
     from ironkv.state.commands.table import Args
 
@@ -42,6 +45,14 @@ class ConsoleClient(Connection):
             self.server.loop.receive(self, [args], sum(map(len, args)))
         self.schedule_flush()
         group.wake()
+
+    def answer(self, reply: Reply) -> int:
+        """Append a reply. A redirect is not counted as an error, because the console follows it."""
+        if type(reply) is NotAvailable and str(reply).startswith(("NOTLEADER ", "MOVED ", READ_ONLY_REPLICA)):
+            redirect = self.server.group.redirects.for_client(reply, self.is_tls)
+            self.answer_encoded(b"-%b\r\n" % str(redirect).encode())
+            return 0
+        return super().answer(reply)
 
     def flush(self) -> None:
         super().flush()

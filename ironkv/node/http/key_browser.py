@@ -38,6 +38,10 @@ RunCommand = Callable[[list[bytes]], Awaitable[Decoded]]
 """Function that runs a command in the database of the request."""
 Cell = bytes | TruncatedString
 Row = list[Cell]
+ExactNames = Annotated[list[Annotated[bytes, Meta(max_length=NAME_MAX)]], Meta(max_length=2)]
+"""Names that the first page includes if they exist, because the pattern `tag[1]` does not match `tag[1]`."""
+LOOKUPS: Final = {b"HSCAN": b"HGET", b"SSCAN": b"SISMEMBER", b"ZSCAN": b"ZSCORE"}
+"""For each command that scans a collection, the command that looks up one of its names."""
 
 
 class KeysRequest(Struct):
@@ -45,6 +49,7 @@ class KeysRequest(Struct):
     cursor: Annotated[str, Meta(pattern=r"^[0-9]{1,20}\Z")] = "0"
     match: Annotated[bytes, Meta(max_length=NAME_MAX)] = b"*"
     type: str = ""
+    exact: ExactNames = []
 
 
 class TypesRequest(Struct):
@@ -62,8 +67,9 @@ class ValueRequest(Struct):
     """
     match: Annotated[bytes, Meta(max_length=NAME_MAX)] = b""
     """Pattern for the fields of a hash, or the members of a set or a sorted set."""
+    exact: ExactNames = []
     reverse: bool | None = None
-    """True for the highest scores, or the newest entries, first. By default only a stream is reversed."""
+    """True for the highest scores, the newest entries, or a list's tail first. The default for a stream."""
 
 
 class Page(Struct):
@@ -134,6 +140,10 @@ async def scan(run: RunCommand, asked: KeysRequest) -> dict[str, object]:
     cursor, found = _items(reply.value)
     names = [each for each in _items(found) if isinstance(each, bytes) and len(each) <= NAME_MAX]
     unlisted = len(_items(found)) - len(names)
+    for name in asked.exact if asked.cursor == "0" else ():
+        kind, _ = await _listed(run, name)
+        if kind != "none" and asked.type in ("", kind) and name not in names:
+            names.append(name)
     return {"cursor": _as(bytes, cursor).decode(), "keys": names, "visited": count, "unlisted": unlisted}
 
 
@@ -258,30 +268,59 @@ async def _range_page(
     run: RunCommand, asked: ValueRequest, form: ConsoleForm, length: int, count: int
 ) -> Page:
     start = _offset(asked, length, count)
-    bounds = [asked.key, b"%d" % start, b"%d" % (start + count - 1)]
-    reply = await run([_read_command(asked, form), *bounds, *form.options])
-    rows = _grouped(reply.value, form.cells)
-    if len(rows) > 1 and _is_partial(rows[-1], len(rows[0])):
-        rows.pop()  # it begins the next page, where it may fit
+    if asked.reverse and form.read_reversed is None:
+        rows = await _rows_from_tail(run, asked.key, form, start, count)
+    else:
+        bounds = [asked.key, b"%d" % start, b"%d" % (start + count - 1)]
+        reply = await run([_read_command(asked, form), *bounds, *form.options])
+        rows = _grouped(reply.value, form.cells)
+        if len(rows) > 1 and _is_partial(rows[-1], len(rows[0])):
+            rows.pop()  # it begins the next page, where it may fit
     end = start + len(rows)
     return Page(rows, str(end) if rows and end < length else None, start)
+
+
+async def _rows_from_tail(
+    run: RunCommand, key: bytes, form: ConsoleForm, start: int, count: int
+) -> list[Row]:
+    """Return up to `count` rows of a list in reverse order, after skipping `start` elements at its tail.
+
+    A reply that is cut off lacks the rows that must come first, so it is repeated with fewer rows.
+    """
+    while True:
+        reply = await run([form.read, key, b"%d" % (-start - count), b"%d" % (-start - 1), *form.options])
+        if reply.complete or count == 1:
+            return _grouped(reply.value, form.cells)[::-1]
+        count = max(count // 8, 1)
 
 
 async def _scan_page(run: RunCommand, asked: ValueRequest, form: ConsoleForm, count: int) -> Page:
     cursor = asked.at.encode() or b"0"
     matching = [b"MATCH", asked.match] if asked.match else []
-    rows: list[Row] = []
+    rows = [] if asked.at else await _exact_rows(run, asked, form)
     for scans in range(SCANS_MAX):
         step = count if rows or not scans else 8 * count  # matches are rare
         reply, fitted = await _fitting(run, step, form.scan or form.read, asked.key, cursor, *matching)
         following, found = _items(reply.value)
         cursor = _as(bytes, following)
-        rows += _grouped(found, form.cells)
+        rows += [row for row in _grouped(found, form.cells) if row[0] not in asked.exact]
         if cursor == b"0" or fitted < step or len(rows) >= count or _size(rows) > PAGE_BYTES // 2:
             break
     # A cursor of 0 from a cut reply may hide the rest of a compact collection.
     complete = len(rows) <= ROWS_MAX and (reply.complete or cursor != b"0")
     return Page(rows[:ROWS_MAX], None if cursor == b"0" else cursor.decode(), complete=complete)
+
+
+async def _exact_rows(run: RunCommand, asked: ValueRequest, form: ConsoleForm) -> list[Row]:
+    """Return the rows of those of the exact names that the collection has."""
+    rows: list[Row] = []
+    for name in dict.fromkeys(asked.exact):
+        found = (await run([LOOKUPS[form.scan or form.read], asked.key, name])).value
+        if isinstance(found, bytes | TruncatedString):
+            rows.append([name, found])
+        elif found == 1:
+            rows.append([name])
+    return rows
 
 
 async def _stream_page(run: RunCommand, asked: ValueRequest, form: ConsoleForm, count: int) -> Page:

@@ -2,8 +2,8 @@
 
 Another client may change a key while the page shows it. So a request to replace an element includes the old
 value, and is refused if the key no longer has that value. An edit therefore never overwrites another client's
-write, never hits the wrong element of a list that has shifted, and never recreates an expired key without its
-TTL. Edited keys and hash fields keep their TTL.
+write, follows its element in a list that has shifted, and never recreates an expired key without its TTL.
+Edited keys and hash fields keep their TTL.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from ironkv.state.types.value_types import VALUE_TYPES
 
 CHANGED: Final = "the value has changed since it was loaded, so nothing was written"
 GONE: Final = "the key does not exist any more"
+MEMBER_EXISTS: Final = "this member already exists, so nothing was written"
 GUARDED: Final = b"""-- IronKV console: run commands only if the first one returns ARGV[1].
 local reply, at = nil, 2
 while at <= #ARGV do
@@ -36,6 +37,52 @@ return reply
 
 The other arguments encode the commands, each as its number of words and then its words without the key. For
 example, `1 EXISTS 2 RPUSH a` stands for `EXISTS key` and `RPUSH key a`.
+"""
+IN_LIST: Final = b"""-- IronKV console: find a list element that may have moved, and replace or remove it.
+local key, value, index, old_length = KEYS[1], ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3])
+local is_unique, is_removal, new = ARGV[4] == '1', ARGV[5] == '1', ARGV[6]
+local function holds(at) return at >= 0 and redis.call('LINDEX', key, at) == value end
+local function is_run(first, last)
+  if last - first > 1000 then return false end
+  for _, each in ipairs(redis.call('LRANGE', key, first, last)) do
+    if each ~= value then return false end
+  end
+  return true
+end
+
+local length = redis.call('LLEN', key)
+if old_length == 0 then old_length = length end
+if index < 0 then index = index + old_length end
+-- The element has this index if the list has changed only at its head.
+local shifted = index + length - old_length
+local stayed, moved, at = holds(index), holds(shifted), nil
+if stayed and moved then
+  if index == shifted or (is_removal and is_run(math.min(index, shifted), math.max(index, shifted))) then
+    at = index
+  end
+elseif length > old_length and (stayed or moved) then
+  at = stayed and index or shifted
+elseif is_unique then
+  local found = redis.call('LPOS', key, value, 'COUNT', 2)
+  if #found == 1 then at = found[1] end
+end
+if not at then return false end
+redis.call('LSET', key, at, new)
+if is_removal then redis.call('LREM', key, 2 * at < length and 1 or -1, new) end
+return 1
+"""
+"""Lua script that edits an element of the list KEYS[1], or returns null if it cannot identify the element.
+
+Producers and workers shift a queue all the time, so an index alone identifies nothing. If the list has grown,
+the element must have kept its distance to one end. Otherwise its value must be unique. Among equal neighbours
+it does not matter which one is removed.
+"""
+IN_SET: Final = b"""-- IronKV console: replace the member ARGV[1] by ARGV[2].
+if redis.call('SISMEMBER', KEYS[1], ARGV[1]) == 0 then return false end
+if ARGV[1] == ARGV[2] then return 1 end
+-- The new member comes first: an empty set would be deleted, and lose its time to live.
+if redis.call('SADD', KEYS[1], ARGV[2]) == 0 then return 0 end
+return redis.call('SREM', KEYS[1], ARGV[1])
 """
 
 _TEXT_FORMS: Final = {name.decode(): each.console for name, each in VALUE_TYPES.items() if each.console.write}
@@ -61,6 +108,10 @@ class Element(Struct):
     name: bytes = b""
     value: bytes = b""
     fields: Annotated[Words, Meta(max_length=2_000)] = []
+    list_length: Annotated[int, Meta(ge=0, lt=1 << 40)] = 0
+    """Length of the list when the page showed this element; 0 if the element must still have its index."""
+    is_unique: bool = False
+    """Whether the page showed no other element of the list with this value."""
 
 
 class Create(Struct, tag="create", tag_field="do"):
@@ -145,9 +196,10 @@ def _plan(asked: EditRequest) -> Plan:
             words = _guarded(key, [b"EXISTS"], b"1", _adding(kind, new, at_head=at_head))
             return Plan(words, GONE, f"this {'field' if kind == 'hash' else 'member'} already exists")
         case Replace() as change:
-            return Plan(_replacing(key, change), CHANGED)
+            is_set = change.type == "set"
+            return Plan(_replacing(key, change), CHANGED, MEMBER_EXISTS if is_set else "")
         case Remove() as change:
-            return Plan(_removing(key, change), CHANGED, CHANGED)
+            return Plan(_removing(key, change), CHANGED, "it does not exist any more, so nothing was removed")
         case Expire(ttl_ms):
             if ttl_ms is None:
                 return Plan(_guarded(key, [b"EXISTS"], b"1", [b"PERSIST"]), GONE)
@@ -155,7 +207,7 @@ def _plan(asked: EditRequest) -> Plan:
         case Rename(to):
             return Plan([b"RENAMENX", key, to], if_zero="a key with this name already exists")
         case Delete():
-            return Plan([b"UNLINK", key])
+            return Plan([b"UNLINK", key], if_zero=GONE)
         case unknown:
             assert_never(unknown)
 
@@ -164,6 +216,13 @@ def _guarded(key: bytes, check: Words, expected: bytes, *commands: Words) -> Wor
     """Return an EVAL that runs commands on a key if `check` returns `expected`, or else replies null."""
     counted = [word for each in (check, *commands) for word in (b"%d" % len(each), *each)]
     return [b"EVAL", GUARDED, b"1", key, expected, *counted]
+
+
+def _in_list(key: bytes, old: Element, new: bytes, *, is_removal: bool) -> Words:
+    if not re.fullmatch(rb"-?[0-9]{1,12}", old.name):
+        raise Conflict("the index of a list element must be an integer")
+    numbers = [b"%d" % each for each in (old.list_length, old.is_unique, is_removal)]
+    return [b"EVAL", IN_LIST, b"1", key, old.value, old.name, *numbers, new]
 
 
 def _adding(kind: str, new: Element, *, at_head: bool = False) -> Words:
@@ -186,14 +245,12 @@ def _replacing(key: bytes, change: Replace) -> Words:
         case "string":
             return [b"SET", key, new.value, b"IFEQ", old.value, b"KEEPTTL"]
         case "list":
-            return _guarded(key, [b"LINDEX", old.name], old.value, [b"LSET", old.name, new.value])
+            return _in_list(key, old, new.value, is_removal=False)
         case "hash":
             write = [b"HSETEX", b"KEEPTTL", b"FIELDS", b"1", old.name, new.value]
             return _guarded(key, [b"HGET", old.name], old.value, write)
         case "set":
-            # The new member comes first: an empty set would be deleted, and lose its time to live.
-            writes = [[b"SADD", new.name], [b"SREM", old.name]] if new.name != old.name else []
-            return _guarded(key, [b"SISMEMBER", old.name], b"1", *writes)
+            return [b"EVAL", IN_SET, b"1", key, old.name, new.name]
         case "zset":
             return _guarded(key, [b"ZSCORE", old.name], old.value, [b"ZADD", b"XX", new.value, old.name])
         case kind:
@@ -204,8 +261,5 @@ def _removing(key: bytes, change: Remove) -> Words:
     old = change.old
     if change.type == "list":
         # No command removes by index, so the element first gets a value that no other has.
-        mark = uuid4().hex.encode()
-        return _guarded(
-            key, [b"LINDEX", old.name], old.value, [b"LSET", old.name, mark], [b"LREM", b"1", mark]
-        )
+        return _in_list(key, old, uuid4().hex.encode(), is_removal=True)
     return [{"hash": b"HDEL", "set": b"SREM", "zset": b"ZREM", "stream": b"XDEL"}[change.type], key, old.name]

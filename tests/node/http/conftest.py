@@ -14,6 +14,7 @@ import pytest
 from ironkv.admin.client.connection import Client
 from ironkv.testing import Cluster, Node, wait_for
 from tests.cluster.conftest import CALM
+from tests.node.http.chromium import Page
 
 TOKEN = "a token of this test"
 
@@ -68,6 +69,22 @@ def settled(cluster: Cluster) -> Cluster:
     cluster.wait_until_level()
     wait_for(lambda: all(map(is_ready, cluster.nodes)), "all nodes are ready")
     return cluster
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Page]:
+    with Page() as opened:
+        yield opened
+
+
+@pytest.fixture
+def page(browser: Page) -> Iterator[Page]:
+    """Return the browser. The test fails if a script fails, or the page's policy blocks anything."""
+    browser.problems.clear()
+    browser.emulate()
+    yield browser
+    browser.leave()
+    assert not [each for each in browser.problems if not each.startswith("Failed to load resource")]
 
 
 @pytest.fixture(scope="package")

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from tests.node.http.conftest import TOKEN
-from tests.node.http.test_page import browser, cluster, page, url  # noqa: F401  (fixtures)
+from tests.node.http.test_page import cluster, url  # noqa: F401  (fixtures)
 
 pytestmark = pytest.mark.system
 
 
-def shown(page, node):  # noqa: F811
+def shown(page, node):
     """Wait until the node's console shows its login form or its content, and return which."""
     part = "document.querySelector('#login:not([hidden]), #content:not([hidden])')?.id"
     return page.wait(f"location.port === '{node.settings.http_port}' && {part}")
@@ -38,7 +38,7 @@ def test_a_logout_ends_the_login_at_another_node(page, cluster, way_back):  # no
     assert page.look("sessionStorage.length") == 0
 
 
-def test_a_reload_keeps_the_login(page, node):  # noqa: F811
+def test_a_reload_keeps_the_login(page, node):
     page.log_in(url(node), TOKEN)
     page.look("window.isOld = true")
     page.do("Page.reload")

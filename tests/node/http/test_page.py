@@ -6,7 +6,6 @@ import json
 import re
 import time
 import urllib.error
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -33,22 +32,6 @@ TABS = {
     "/shell": "Shell",
 }
 MARKUP = "<img src=x onerror=alert(1)>"
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Page]:
-    with Page() as opened:
-        yield opened
-
-
-@pytest.fixture
-def page(browser: Page) -> Iterator[Page]:
-    """Return the browser. The test fails if a script fails, or the page's policy blocks anything."""
-    browser.problems.clear()
-    browser.emulate()
-    yield browser
-    browser.leave()
-    assert not [each for each in browser.problems if not each.startswith("Failed to load resource")]
 
 
 @pytest.fixture
@@ -304,10 +287,7 @@ def test_key_is_created_edited_expired_and_deleted(page: Page, node: Node, clien
     page.enter("dialog [name=value]", "Tromsø")
     page.click("dialog [value=yes]")
     page.find("dialog .error", "has changed")
-    page.click("dialog [value=no]")
-    page.find("#elements", "Bergen")
-    page.click("[aria-label='Edit field']")
-    page.enter("dialog [name=value]", "Tromsø")
+    page.find("#news", "Bergen")
     confirm(page)
     page.find("#elements", "Tromsø")
 

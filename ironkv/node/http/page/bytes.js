@@ -55,7 +55,7 @@ export function shown(bytes, { limit = 300, multiline = false } = {}) {
 export const escaped = (bytes, multiline = false) =>
   pieces(bytes, multiline).map(([text, isEscape]) => (isEscape ? text : text.replaceAll("\\", "\\\\"))).join("");
 
-export const unescaped = (text) => encode(text).replace(/\\(x[0-9a-fA-F]{2}|[^]|$)/g, (all, code) => {
+export const unescaped = (text) => encode(text).replace(/\\(x[0-9a-fA-F]{2}|[^]|$)/g, (_, code) => {
   if (code.length === 3) return String.fromCharCode(parseInt(code.slice(1), 16));
   const byte = { n: "\n", r: "\r", t: "\t", "\\": "\\", '"': '"' }[code];
   if (!byte) throw new Error("A backslash must begin one of the escapes \\xHH, \\n, \\r, \\t and \\\\.");
@@ -66,6 +66,17 @@ export const unescaped = (text) => encode(text).replace(/\\(x[0-9a-fA-F]{2}|[^]|
 export function patternOf(filter) {
   const pattern = encode(filter).replace(/\\(x[0-9a-fA-F]{2}|[nrt]|[^])/g, (all, code) => (/^(x..|[nrt])$/.test(code) ? `\\${unescaped(all)}` : all));
   return /[*?[]/.test(filter.replace(/\\[^]/g, "")) ? pattern : `*${pattern}*`;
+}
+
+// Return the names, in base64, that a filter spells out: as it is typed, and with its escapes resolved.
+export function exactNames(filter) {
+  const names = new Set(filter ? [encode(filter)] : []);
+  try {
+    if (filter) names.add(unescaped(filter));
+  } catch {
+    // its backslashes are no escapes
+  }
+  return [...names].map((name) => btoa(name));
 }
 
 export const prefixFilter = (prefix) => `${escaped(prefix).replace(/[*?[\]]/g, "\\$&")}*`;

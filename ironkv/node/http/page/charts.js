@@ -174,24 +174,56 @@ const untilNow = (values) => (node, now) => {
   return [...sampled(node).filter((row) => row[TIME] < now - 1), { [TIME]: now, ...present }];
 };
 
-export const witnessOf = ({ nodes, mine }) => nodes.reduce((oldest, { told }) => (told?.uptime > oldest.uptime + 5 ? told : oldest), mine);
+export const witnessesOf = ({ nodes, mine }) => [mine, ...nodes.map((node) => node.told).filter((told) => told && told.id !== mine.id)];
 
-// Return the periods of leadership, {from, to, leader or null, term}: from the events of the node that has run
-// longest, and before its start from its samples, which do not have the term. A gap in the samples has no leader.
-export function reigns(state) {
-  const witness = witnessOf(state);
-  const gaps = gapsIn([...Object.values(samples.nodes).flat(), ...witness.events.slice(0, 1)]).map((time) => ({ [TIME]: time, [LEADER]: null }));
-  const started = Math.floor(witness.events[0]?.[0] ?? Infinity); // samples have whole seconds
-  const earlier = [...sampled(witness), ...gaps].filter((row) => row[TIME] < started)
-    .sort((a, b) => a[TIME] - b[TIME]).map((row) => [row[TIME], null, null, row[LEADER]]);
-  const found = [];
-  for (const [at, , term, leader] of [...earlier, ...witness.events]) {
-    const last = found.at(-1);
-    if (last && last.leader === leader && (leader === null || last.term === term)) continue;
-    if (last) last.to = at;
-    found.push({ from: at, to: Math.max(state.mine.time, at), leader, term });
+// Return the terms that had a leader, from the events of all nodes that answer. No single node knows them: one that was
+// frozen notices a new leader late, and one that has just started knows no leader although the others have one.
+function termsOf(witnesses, now) {
+  const terms = new Map();
+  for (const { id, events } of witnesses) {
+    events.forEach(([at, , term, leader], index) => {
+      if (leader === null) return;
+      const found = terms.get(term) ?? { from: at, leader, term, until: new Map() };
+      found.from = Math.min(found.from, at);
+      found.until.set(id, events[index + 1]?.[0] ?? Infinity);
+      terms.set(term, found);
+    });
   }
+  return [...terms.values()].sort((a, b) => a.term - b.term).map(({ from, leader, term, until }, index, all) => {
+    // A term ends when its last follower gives up the leader, at the latest when the leader resigns or has been restarted.
+    const followed = [...until].filter(([id]) => id !== leader).map(([, at]) => at);
+    const own = witnesses.find(({ id }) => id === leader);
+    const resigned = until.get(leader) ?? (own?.events[0]?.[0] > from && own.uptime < now - from ? now - own.uptime : Infinity);
+    const to = Math.min(followed.length ? Math.max(...followed) : Infinity, resigned, all[index + 1]?.from ?? now);
+    return { from, to: Math.max(to, from), leader, term, isExact: true };
+  });
+}
+
+// Return the periods of leadership before the time `end`, from the samples of all nodes. They have no term.
+function sampledReigns(end) {
+  const rows = Object.values(samples.nodes).flat().filter((row) => row[LEADER] !== null && row[TIME] < Math.floor(end)) // samples have whole seconds
+    .sort((a, b) => a[TIME] - b[TIME]);
+  const found = [];
+  rows.forEach((row, index) => {
+    const next = rows[index + 1]?.[TIME] ?? end;
+    const to = next - row[TIME] > 2 * samples.step ? row[TIME] + 1 : next;
+    const last = found.at(-1);
+    if (last?.leader === row[LEADER] && last.to === row[TIME]) last.to = to;
+    else found.push({ from: row[TIME], to, leader: row[LEADER], term: null, isExact: false });
+  });
   return found;
+}
+
+// Return the periods of leadership, {from, to, leader or null, term, isExact}, the oldest first.
+export function reigns(state) {
+  const witnesses = witnessesOf(state);
+  const now = state.mine.time;
+  const terms = termsOf(witnesses, now);
+  const started = Math.min(now, ...witnesses.map(({ events }) => events[0]?.[0] ?? now));
+  return [...sampledReigns(started), ...terms.flatMap((each, index) => {
+    const next = terms[index + 1]?.from ?? now;
+    return each.to < next ? [each, { from: each.to, to: next, leader: null, term: null, isExact: true }] : [each];
+  })];
 }
 
 // Return the time that charts show, with the changes of the leader. A young cluster fills the whole width.

@@ -1,15 +1,18 @@
 // Cluster tab: members, storage and elections. A change needs the token and a confirmation.
 
 import { endpoint } from "/console/address.js";
-import { change } from "/console/api.js";
-import { drawCharts, reigns, witnessOf } from "/console/charts.js";
+import { ask, change } from "/console/api.js";
+import { encode } from "/console/bytes.js";
+import { drawCharts, reigns, witnessesOf } from "/console/charts.js";
 import { labelled, openDialog, sentence, toast } from "/console/dialog.js";
 import { bar, byId, dot, fill, make, update } from "/console/dom.js";
-import { behind, count, counted, duration, micro, moment, percent, percentile, size } from "/console/format.js";
+import { behind, count, counted, duration, moment, percent, percentile, size } from "/console/format.js";
 import { rolePill } from "/console/overview.js";
 import { drawShards } from "/console/shards.js";
+import { viewer } from "/console/viewer.js";
 
 const CHANGE_MS = 50000;
+const STATUS_MS = 10000;
 const ELECTIONS_SHOWN = 6;
 const CHANGES = {
   transfer: (id) => ({ action: "Make leader", title: `Make ${id} the leader?`, text: "Writes will pause briefly.", done: `${id} is the leader` }),
@@ -74,9 +77,9 @@ function drawStorage({ nodes }) {
 }
 
 function drawElections(state) {
-  update(byId("witness"), `as seen by ${witnessOf(state).id}`);
+  update(byId("witness"), `as seen by ${witnessesOf(state).map((each) => each.id).sort().join(", ")}`);
   const lasted = (seconds) => (seconds < 10 ? `${seconds.toFixed(1)} s` : duration(seconds, 2));
-  const rows = reigns(state).filter((each) => each.leader || each.to - each.from > 0.1).slice(-ELECTIONS_SHOWN).reverse().map((each) => [
+  const rows = reigns(state).filter((each) => each.isExact && (each.leader || each.to - each.from > 0.1)).slice(-ELECTIONS_SHOWN).reverse().map((each) => [
     moment(each.from), [dot(state.nodes.find((node) => node.id === each.leader)?.colour), each.leader ?? "no leader"], each.leader ? count(each.term) : "", lasted(each.to - each.from), ""]);
   fill(byId("elections"), [["From"], ["Leader"], ["Term", "number"], ["Duration", "number"], ["", "rest"]], rows, "No election yet");
 }
@@ -90,4 +93,11 @@ export function draw(state) {
   drawCharts(state, "disk");
 }
 
+// A link could not send the token.
+async function showStatus() {
+  const status = await ask("/status", { wait: STATUS_MS }).then((found) => JSON.stringify(found), (error) => sentence(error.message));
+  openDialog({ title: "/status", wide: true, body: viewer(encode(status)).text });
+}
+
 byId("add").addEventListener("click", addNode);
+byId("status").addEventListener("click", showStatus);

@@ -57,7 +57,7 @@ function drawCalls(state) {
 }
 
 // Show the name from CLIENT SETNAME before the address.
-const clientOf = ({ client, client_name: name }) => (name ? [`${shown(atob(name), { limit: 40 })} `, make("span", { class: "soft" }, client)] : client);
+const clientOf = ({ client, client_name: name }) => (name ? [shown(atob(name), { limit: 40 }), " ", make("span", { class: "soft" }, client)] : client);
 
 function drawSlow({ nodes }) {
   const rows = nodes.flatMap((node) => (node.told?.slow ?? []).map((each) => ({ ...each, node: node.id })))

@@ -19,6 +19,8 @@ export const labelled = (label, ...controls) => make("label", {}, label, control
 export function openDialog({ title, body, action, submit, danger = false, wide = false }) {
   const error = make("p", { class: "error", role: "alert", hidden: true });
   const confirm = make("button", { class: danger ? "danger" : "primary", value: "yes" }, action);
+  // After a conflict the dialog offers the new state. The second click of a double click must not accept it unseen.
+  confirm.onclick = (event) => void (event.detail > 1 && event.preventDefault());
   const note = make("span", { class: "soft", role: "status", hidden: true }, "Sent. Waiting for the result…");
   const close = () => {
     dialog.close();

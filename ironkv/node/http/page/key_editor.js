@@ -4,6 +4,7 @@ import { change } from "/console/api.js";
 import { decode, encode, escaped, isText, shown, unescaped } from "/console/bytes.js";
 import { labelled, openDialog, sentence, toast } from "/console/dialog.js";
 import { icon, make } from "/console/dom.js";
+import { jobLabel } from "/console/jobs.js";
 import { JSON_TYPE } from "/console/key_tree.js";
 import { elsewhere } from "/console/shards.js";
 import { indented } from "/console/viewer.js";
@@ -17,7 +18,8 @@ const UNITS = [[1, "seconds"], [60, "minutes"], [3600, "hours"], [86400, "days"]
 
 const select = (name, choices) => make("select", { name }, choices.map(([value, label]) => make("option", { value }, label)));
 const quote = (bytes) => make("p", { class: "quote" }, shown(bytes));
-const packed = ({ name = "", value = "", fields = [] }) => ({ name: btoa(name), value: btoa(value), fields: fields.map((each) => btoa(each)) });
+const quoteElement = (bytes) => make("p", { class: "quote" }, jobLabel(bytes) ?? shown(bytes));
+const packed = ({ name = "", value = "", fields = [], ...place }) => ({ name: btoa(name), value: btoa(value), fields: fields.map((each) => btoa(each)), ...place });
 
 // Inputs for bytes. They use escapes if the user asks for it, or if plain text could not hold their first content:
 // a browser would change a carriage return, and a byte that is not UTF-8.
@@ -49,7 +51,7 @@ class Inputs {
   useEscapes(wanted) {
     const contents = this.all.map((input) => this.read(input));
     this.escapes = wanted || contents.some((bytes, index) => !isText(bytes, this.all[index].rows > 0));
-    this.all.forEach((input, index) => this.write(input, contents[index]));
+    for (const [index, input] of this.all.entries()) this.write(input, contents[index]);
     this.checkbox.checked = this.escapes;
   }
 
@@ -101,7 +103,7 @@ class Inputs {
 
 // Return the controls for a time to live, and a function that reads it in milliseconds, or null for none.
 function ttlInput(seconds = null) {
-  const amount = make("input", { name: "ttl", type: "number", min: 0.001, max: 1e8, step: "any", placeholder: "No expiry", value: seconds === null ? false : Math.max(Math.ceil(seconds), 1) });
+  const amount = make("input", { name: "ttl", type: "number", min: 0.001, step: "any", placeholder: "No expiry", value: seconds === null ? false : Math.max(Math.ceil(seconds), 1) });
   const unit = select("unit", UNITS);
   return [make("div", { class: "columns" }, labelled("Time to live", amount), labelled("Unit", unit)),
     () => (amount.value === "" ? null : Math.round(1000 * amount.value * unit.value))];
@@ -143,11 +145,14 @@ export class KeyEditor {
     Object.assign(this, { db, key, reload });
   }
 
-  // `edit` returns the request from the dialog's input.
-  open({ edit, notice, done = this.reload, ...dialog }) {
+  // `edit` returns the request from the dialog's input. `refused` runs after a conflict, once the key is reloaded.
+  open({ edit, notice, done = this.reload, refused, ...dialog }) {
     const submit = async () => {
-      await send(this.db, this.key, edit()).catch((error) => {
-        if (error.status === 409) this.reload();
+      await send(this.db, this.key, edit()).catch(async (error) => {
+        if (error.status === 409) {
+          await this.reload();
+          refused?.();
+        }
         throw error;
       });
       toast(notice);
@@ -156,13 +161,31 @@ export class KeyEditor {
     openDialog({ ...dialog, submit });
   }
 
-  replace(type, old) {
+  // Open a dialog about the element `old`, which `edit` gets. After a conflict, the dialog shows what `current()` finds
+  // in the element's place, and applies to that from then on.
+  openElement(type, old, current, { body, edit, ...dialog }) {
+    let element = old;
+    const news = make("div", { id: "news", class: "group", hidden: true });
+    const refused = () => {
+      const now = current(element);
+      if (now && now.value !== element.value) {
+        const place = type === "list" ? `At index ${now.name}, the list now has this element` : "It now has this value";
+        news.replaceChildren(make("p", {}, `${place}, which you ${dialog.danger ? "remove" : "overwrite"} if you continue:`), quoteElement(now.value));
+        news.hidden = false;
+        if (dialog.danger) body.hidden = true;
+      }
+      element = now ?? element;
+    };
+    this.open({ ...dialog, body: [body, news], edit: () => edit(element), refused });
+  }
+
+  replace(type, old, current) {
     const inputs = new Inputs();
     const [controls, read] = inputs.element(type, old);
     const what = { string: "value", [JSON_TYPE]: "document", list: `element ${old.name}`, zset: "score" }[type] ?? NOUNS[type][0];
-    this.open({
+    this.openElement(type, old, current, {
       title: `Edit ${what}`, action: "Save", notice: "Saved", wide: type !== "zset", body: [controls, type !== "zset" && inputs.option],
-      edit: () => ({ do: "replace", type, old: packed(old), new: packed(read()) }),
+      edit: (element) => ({ do: "replace", type, old: packed(element), new: packed(read()) }),
     });
   }
 
@@ -176,10 +199,10 @@ export class KeyEditor {
     });
   }
 
-  remove(type, old) {
-    this.open({
-      title: `Remove this ${NOUNS[type][0]}?`, action: "Remove", danger: true, notice: `${sentence(NOUNS[type][0])} removed`, body: quote(type === "list" ? old.value : old.name),
-      edit: () => ({ do: "remove", type, old: packed(type === "list" ? old : { name: old.name }) }),
+  remove(type, old, current) {
+    this.openElement(type, old, type === "list" ? current : () => null, {
+      title: `Remove this ${NOUNS[type][0]}?`, action: "Remove", danger: true, notice: `${sentence(NOUNS[type][0])} removed`, body: type === "list" ? quoteElement(old.value) : quote(old.name),
+      edit: (element) => ({ do: "remove", type, old: packed(type === "list" ? element : { name: element.name }) }),
     });
   }
 

@@ -2,7 +2,7 @@
 
 import { keysAddress } from "/console/address.js";
 import { post } from "/console/api.js";
-import { patternOf, shown } from "/console/bytes.js";
+import { exactNames, patternOf, shown } from "/console/bytes.js";
 import { sentence } from "/console/dialog.js";
 import { byId, icon, make, update } from "/console/dom.js";
 import { count, counted, duration } from "/console/format.js";
@@ -84,7 +84,7 @@ export class KeyTree {
     this.draw();
     try {
       do {
-        const page = await post("/api/keys", { db, type, cursor: this.cursor, match: btoa(filter ? patternOf(filter) : "*") });
+        const page = await post("/api/keys", { db, type, cursor: this.cursor, match: btoa(filter ? patternOf(filter) : "*"), exact: exactNames(filter) });
         for (const key of page.keys) this.keys.add(atob(key));
         this.cursor = page.cursor;
         this.visited += page.visited;

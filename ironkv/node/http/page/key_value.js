@@ -2,10 +2,11 @@
 
 import { keysAddress } from "/console/address.js";
 import { post } from "/console/api.js";
-import { patternOf, shown } from "/console/bytes.js";
+import { exactNames, patternOf, shown } from "/console/bytes.js";
 import { openDialog, sentence } from "/console/dialog.js";
 import { byId, figures, fill, icon, iconButton, make, segments, update } from "/console/dom.js";
 import { count, counted, duration, moment, size } from "/console/format.js";
+import { jobLabel, nextEndOf } from "/console/jobs.js";
 import { KeyEditor, NOUNS } from "/console/key_editor.js";
 import { JSON_TYPE, typeBadge } from "/console/key_tree.js";
 import { elsewhere } from "/console/shards.js";
@@ -16,6 +17,11 @@ const FIELDS_SHOWN = 20;
 const EDITED_JSON_MAX = 256 << 10;
 const TEXT_TYPES = ["string", JSON_TYPE];
 const ORDERS = { zset: [[false, "Lowest first"], [true, "Highest first"]], stream: [[true, "Newest first"], [false, "Oldest first"]] };
+const LIST_ORDERS = {
+  head: [[false, "Next job first"], [true, "Newest first"]],
+  tail: [[true, "Next job first"], [false, "Newest first"]],
+  unknown: [[false, "Head first"], [true, "Tail first"]],
+};
 
 // A cell is {bytes, size}. It has fewer bytes than its size if the node has cut it off, and no size if it is missing.
 const MISSING = { bytes: "", size: null };
@@ -31,7 +37,7 @@ function inspect({ bytes, size: whole }) {
 function preview(cell = MISSING) {
   if (cell.size === null) return make("span", { class: "mark" }, "(too large to show)");
   const long = cell.size > 120 || /^[[{]|[^ -~\x80-\xff]/.test(cell.bytes);
-  return [shown(cell.bytes, { limit: 120 }), long && make("button", { class: "open", title: "View", onclick: () => inspect(cell) }, size(cell.size), icon("expand"))];
+  return [jobLabel(cell.bytes) ?? shown(cell.bytes, { limit: 120 }), long && make("button", { class: "open", title: "View", onclick: () => inspect(cell) }, size(cell.size), icon("expand"))];
 }
 
 function streamEntry([id, ...cells]) {
@@ -65,8 +71,14 @@ export class ValuePane {
     try {
       const value = await post("/api/value", {
         db: this.db, key: btoa(this.key), at: starts.at(-1), reverse: this.reverse, match: btoa(this.filter && patternOf(this.filter)),
+        exact: exactNames(this.filter),
       });
       if (!isCurrent()) return;
+      if (value.type === "list") this.nextEnd ??= nextEndOf(value.page.rows.map(([cell]) => cellOf(cell).bytes));
+      if (value.type === "list" && this.nextEnd === "tail" && this.reverse === null) {
+        this.reverse = true;
+        return this.load([""]);
+      }
       const samePage = starts === this.starts && this.value?.type === value.type;
       Object.assign(this, { value, starts, deadline: value.ttl_ms < 0 ? null : Date.now() + value.ttl_ms });
       this.draw(samePage);
@@ -111,10 +123,40 @@ export class ValuePane {
     ]), !this.mayChange && make("span", { class: "pill", title: "Changes need the setting http.token" }, icon("lock"), "Read-only"));
   }
 
+  rows() {
+    return this.value.page.rows.map((cells) => cells.map(cellOf));
+  }
+
+  // Return the index of a list's row. From the tail it is negative, as in LINDEX, so that LPUSH does not change it.
+  indexOf(row) {
+    const { page, reverse } = this.value;
+    return reverse ? -1 - page.offset - row : page.offset + row;
+  }
+
+  // Return the elements that an edit can name, one for each row.
+  elements(rows) {
+    const { type, length } = this.value;
+    const isUnique = ({ bytes }) => rows.filter(([other]) => other.bytes === bytes).length === 1;
+    return rows.map(([first, second], row) => {
+      if (type === "list") return { name: `${this.indexOf(row)}`, value: first.bytes, list_length: length, is_unique: isUnique(first) };
+      if (TEXT_TYPES.includes(type)) return { value: first.bytes };
+      return ["hash", "zset"].includes(type) ? { name: first.bytes, value: second?.bytes } : { name: first.bytes };
+    });
+  }
+
+  // Return a function that finds what the page has in the place of an element of this type, if it has all of it.
+  finder(type) {
+    return ({ name }) => {
+      if (this.value?.type !== type || (TEXT_TYPES.includes(type) && this.value.page.next)) return null;
+      const rows = this.rows();
+      return this.elements(rows).find((each, row) => each.name === name && rows[row].every(isWhole));
+    };
+  }
+
   draw(keepScroll) {
     const scrolled = keepScroll ? byId("value").querySelector(".body")?.scrollTop : 0;
     const focused = byId("value").contains(document.activeElement) && document.activeElement.ariaLabel;
-    const rows = this.value.page.rows.map((cells) => cells.map(cellOf));
+    const rows = this.rows();
     if (this.value.is_summary) return this.drawSummary(rows);
     const [tools, content] = TEXT_TYPES.includes(this.value.type) ? this.text(rows[0][0].bytes) : [this.tools(), [this.groups(), this.table(rows)]];
     const body = make("div", { class: "body" }, content);
@@ -137,7 +179,7 @@ export class ValuePane {
     const { buttons, text } = viewer(bytes, page.offset ?? 0);
     const [noun, maximum] = type === JSON_TYPE ? ["documents", EDITED_JSON_MAX] : ["strings", this.value.page_size];
     const edit = page.offset || page.next || length > maximum ? make("small", {}, `Only ${noun} up to ${size(maximum)} can be edited here`)
-      : make("button", { id: "edit", onclick: () => this.editor.replace(type, { value: bytes }) }, icon("edit"), "Edit");
+      : make("button", { id: "edit", onclick: () => this.editor.replace(type, { value: bytes }, this.finder(type)) }, icon("edit"), "Edit");
     return [[buttons, this.mayChange && edit], text];
   }
 
@@ -150,9 +192,10 @@ export class ValuePane {
       event.preventDefault();
       restart({ filter: filter.value });
     };
+    const orders = type === "list" ? LIST_ORDERS[this.nextEnd ?? "unknown"] : ORDERS[type];
     return [
       ["hash", "set", "zset"].includes(type) && make("form", { onsubmit }, make("label", { class: "search" }, icon("search"), filter)),
-      ORDERS[type] && !this.filter ? make("div", { class: "segments", role: "group" }, segments(ORDERS[type], reverse, (value) => restart({ reverse: value }))) : null,
+      orders && !this.filter ? make("div", { class: "segments", role: "group" }, segments(orders, reverse, (value) => restart({ reverse: value }))) : null,
       this.mayChange && make("button", { id: "edit", onclick: () => this.editor.add(type) }, icon("plus"), `Add ${NOUNS[type][0]}`),
     ];
   }
@@ -161,24 +204,22 @@ export class ValuePane {
     const { type, page, field_ttls_ms: ttls } = this.value;
     const withTtls = ttls.some((ttl) => ttl >= 0);
     const text = "code wrap";
-    // For each type: its columns, the cells of a row, and the element that an edit names.
-    const [columns, cellsOf, elementOf] = {
-      list: [[["Index", "number soft"], ["Element", `${text} rest`]], ([value], index) => [count(page.offset + index), preview(value)],
-        ([value], index) => ({ name: `${page.offset + index}`, value: value.bytes })],
+    // For each type: its columns, and the cells of a row.
+    const [columns, cellsOf] = {
+      list: [[["Index", "number soft"], ["Element", `${text} rest`]], ([value], index) => [count(this.indexOf(index)), preview(value)]],
       hash: [[["Field", `${text} field`], ["Value", `${text} rest`], ...(withTtls ? [["TTL", "number"]] : [])],
-        ([name, value], index) => [preview(name), preview(value), ...(withTtls ? [ttls[index] >= 0 ? duration(ttls[index] / 1000) : "–"] : [])],
-        ([name, value]) => ({ name: name.bytes, value: value?.bytes })],
-      set: [[["Member", `${text} rest`]], ([name]) => [preview(name)], ([name]) => ({ name: name.bytes })],
-      zset: [[["Score", "code number"], ["Member", `${text} rest`]], ([name, score]) => [score && isWhole(score) ? score.bytes : "–", preview(name)],
-        ([name, score]) => ({ name: name.bytes, value: score?.bytes })],
-      stream: [[["Entry", "code"], ["Fields", `${text} rest`]], streamEntry, ([id]) => ({ name: id.bytes })],
+        ([name, value], index) => [preview(name), preview(value), ...(withTtls ? [ttls[index] >= 0 ? duration(ttls[index] / 1000) : "–"] : [])]],
+      set: [[["Member", `${text} rest`]], ([name]) => [preview(name)]],
+      zset: [[["Score", "code number"], ["Member", `${text} rest`]], ([name, score]) => [score && isWhole(score) ? score.bytes : "–", preview(name)]],
+      stream: [[["Entry", "code"], ["Fields", `${text} rest`]], streamEntry],
     }[type];
+    const elements = this.elements(rows);
     const actions = (cells, index) => {
-      const element = elementOf(cells, index);
+      const element = elements[index];
       const editable = cells.every(isWhole) && !Object.values(element).includes(undefined);
       return make("span", { class: "actions" },
-        editable && type !== "stream" && iconButton("edit", `Edit ${NOUNS[type][0]}`, () => this.editor.replace(type, element)),
-        isWhole(cells[0]) && iconButton("trash", `Remove ${NOUNS[type][0]}`, () => this.editor.remove(type, element), { class: "icon risky" }));
+        editable && type !== "stream" && iconButton("edit", `Edit ${NOUNS[type][0]}`, () => this.editor.replace(type, element, this.finder(type))),
+        isWhole(cells[0]) && iconButton("trash", `Remove ${NOUNS[type][0]}`, () => this.editor.remove(type, element, this.finder(type)), { class: "icon risky" }));
     };
     const empty = this.filter ? (page.next ? "No match on this page: the next one continues the search" : "No match") : `No ${NOUNS[type][1]}`;
     return fill(make("table", { id: "elements" }), this.mayChange ? [...columns, ["", "buttons"]] : columns,

@@ -29,8 +29,9 @@ function nodesOf({ node: mine, others, me }) {
   const members = mine.nodes.length ? [...mine.nodes] : [{ id: me, host: location.hostname, port: "", http_port: location.port }];
   members.sort((a, b) => a.id.localeCompare(b.id, "en", { numeric: true }));
   // Only the leader knows the lag of the others. It may be another node than the one that serves this page.
-  const tellers = [mine, ...Object.values(others)].filter((each) => each.raft?.role === "leader");
-  const lags = new Map(tellers.flatMap((each) => each.nodes.map((node) => [node.id, node.id === each.id ? null : node.lag])));
+  // A leader that was frozen may not know yet that it has been replaced.
+  const [teller] = [mine, ...Object.values(others)].filter((each) => each.raft?.role === "leader").sort((a, b) => b.raft.term - a.raft.term);
+  const lags = new Map(teller?.nodes.map((node) => [node.id, node.id === teller.id ? null : node.lag]));
   return members.map((member, index) => {
     const answered = member.id === me ? mine : others[member.id];
     const told = answered && !answered.error ? answered : null;
