@@ -16,7 +16,9 @@ from redis.retry import Retry
 
 from bench.faults.outcomes import Setup
 from bench.servers import server_program
+from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import Client, ErrorReply, info
+from ironkv.admin.client.founding import found
 from ironkv.testing import surroundings, wait_for
 from tests.chaos.network import Network
 from tests.proxy_process import running_proxy
@@ -140,6 +142,7 @@ class Deployment:
             ]
             command = [sys.executable, "-m", "ironkv", "--config"]
             self.servers.append(self._start("node", host, command, "node.toml", lines))
+        found(Access(addresses[0], PORT), 60)
         self.wait_for_primary()
         nodes = [(address, PORT) for address in addresses]
         self.proxy_port = self._running.enter_context(running_proxy(nodes, self._directory / "proxy.log"))

@@ -32,6 +32,7 @@ from ironkv.features.audit.audit import Audit
 from ironkv.features.blocking.blocking import Blocking
 from ironkv.features.cluster.cluster import ClusterCommands
 from ironkv.features.cluster.discovery import NotLoggedIn, OpenDiscovery
+from ironkv.features.cluster.founding import Founding
 from ironkv.features.cluster.joining import Joining
 from ironkv.features.cluster.raft import RaftCommands
 from ironkv.features.cluster.roles import Roles
@@ -83,7 +84,6 @@ from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import Transactions
 from ironkv.features.wait import Waits
 from ironkv.replication.divergence.comparison import ReplicaComparison
-from ironkv.replication.divergence.lone_founder import LoneFounder
 from ironkv.replication.divergence.rollbacks import Rollbacks
 from ironkv.replication.leadership.automatic_transfer import AutomaticTransfer
 from ironkv.replication.members.feature_level import FeatureLevel
@@ -147,7 +147,6 @@ class Features:
         self.automatic_transfer = AutomaticTransfer(server.group, lambda: self.warm_up.is_active)
         self.lineage = Lineage(server.group)
         self.rollbacks = Rollbacks(server.group)
-        self.lone_founder = LoneFounder(server.group)
         self.stuck_writes = StuckWrites(server.group)
         self.info = Info(server)
         self.memory = NodeMemory(server)
@@ -200,6 +199,7 @@ class Features:
         self.topology = Topology(server, authorizer.accounts)
         self.cluster = ClusterCommands(server, self.topology)
         self.raft = RaftCommands(server)
+        self.founding = Founding(server)
         self.joining = Joining(server, authorizer.accounts)
         self.sentinel = Sentinel(server)
         self.discovery = OpenDiscovery(server, authorizer, self.announcements)

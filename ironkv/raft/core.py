@@ -133,7 +133,9 @@ class RaftCore:
         self._last_write_ms = 0.0
         self._stalled_at = inf
 
-        self._founding_at = now + config.founding_wait_ms
+        self.founding_at = now + config.founding_wait_ms
+        """Time from which this node may help to found a cluster."""
+        self._founds_until = self._forced_until = -inf
         if self._may_found:
             self._deadline += config.founding_wait_ms
         # A sole voter elects itself immediately, but only if the configuration is known to be committed.
@@ -156,6 +158,16 @@ class RaftCore:
     def recovering(self) -> bool:
         """Whether this node started with an empty directory and has not caught up yet (voters.py)."""
         return self._hard.recovering
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether this node belongs to no cluster: it has no log, and has not joined one."""
+        return self._hard.recovering and not (self._log.last_index or self._members.is_of_cluster)
+
+    @property
+    def knows_of_cluster(self) -> bool:
+        """Whether another node has shown that the cluster exists."""
+        return self._members.cluster_exists
 
     @property
     def has_forgotten(self) -> bool:
@@ -496,9 +508,23 @@ class RaftCore:
         if self._lead is not None:
             self._lead.fail_reads()
 
-    def cluster_exists(self) -> None:
+    def found(self, until: float, *, at: float = inf, is_forced: bool = False) -> None:
+        """Let this blank node stand for the first election of a new cluster, up to the time `until`.
+
+        The node first stands at the time `at`, or at its next election timeout. With `is_forced`, it
+        disregards any existing cluster in that time.
+        """
+        if at >= self._founds_until:  # a repeated command must not restart the election
+            self._deadline = min(self._deadline, at)
+        self._founds_until = until
+        if is_forced:
+            self._forced_until = until
+            self._members.cluster_exists = False
+
+    def cluster_exists(self, now: float) -> None:
         """Record that another node knows of an existing cluster, so that this node bootstraps no new one."""
-        self._members.cluster_exists = True
+        if now >= self._forced_until:
+            self._members.cluster_exists = True
 
     def peer_back(self, peer: str, now: float) -> None:
         """Handle a restored connection to `peer`."""
@@ -735,7 +761,8 @@ class RaftCore:
         self._deadline = now + self._draw_timeout()
         if self.role is CANDIDATE and not self._hard.durable:
             return  # the last vote is still being written, and another term would only queue behind it
-        if not (self._hard.durable and self._members.may_stand(self._log.commit)):
+        awaits_order = self.is_blank and now >= self._founds_until
+        if awaits_order or not (self._hard.durable and self._members.may_stand(self._log.commit)):
             self._become_follower(self._hard.term, None, now)  # this node may not lead, or not yet
             return
         if self._is_only_voter:
@@ -792,7 +819,7 @@ class RaftCore:
         """
         members = self._members
         if not message.last_index and (
-            now < self._founding_at or not members.may_found or message.sender not in members.current.voters
+            now < self.founding_at or not members.may_found or message.sender not in members.current.voters
         ):
             return False
         return self._log.up_to_date(message.last_index, message.last_term)

@@ -25,9 +25,10 @@ Elections
     committed entries alone and lost them. That set elects no leader until X has caught up.
 
 Founding a cluster
-    Rule: in a new cluster all nodes are recovering, so the first election needs the votes of all initial
-    voters, the *founders*. The first leader's first entry lists each founder's *incarnation*, which is the
-    random ID of its data directory. A founder that still has this directory counts as remembering.
+    Rule: an empty node stands for election only when it is told to (`RaftCore.found`). In a new cluster all
+    nodes are recovering, so that election needs the votes of all initial voters, the *founders*. The first
+    leader's first entry lists each founder's *incarnation*, which is the random ID of its data directory. A
+    founder that still has this directory counts as remembering.
 
     Reason: if the founding is interrupted after that entry, a majority of the founders can continue it, and
     can still tell a founder from a node that has lost its disk. A single entry on the disk of one founder is

@@ -14,6 +14,7 @@ from ironkv.storage.skips import skips_in
 from ironkv.storage.snapshots import transfer
 from ironkv.storage.snapshots.store import Damaged
 from ironkv.system import clock
+from ironkv.system.progress import AWAITS_FOUNDING
 
 if TYPE_CHECKING:
     from ironkv.raft.core import RaftCore
@@ -43,13 +44,12 @@ class PeerEvents(LinkEvents):
 
     def introduce(self, core: RaftCore) -> None:
         """Tell a new core of the peers that were met while the node was loading."""
-        record = self._group.membership_record
         for peer, incarnation in self.incarnations.items():
             core.peer_met(peer, incarnation, clock.boot_ms())
-        if self.cluster_exists or record.others:
-            core.cluster_exists()
-        if not (core.last_index or core.configuration.addresses):
-            record.warn_if_lost()
+        if self.cluster_exists:
+            core.cluster_exists(clock.boot_ms())
+        elif core.is_blank:
+            log.info("this node %s", AWAITS_FOUNDING)
 
     def on_raft_messages(self, peer: str, content: wire.RaftMessages) -> None:
         group = self._group
@@ -64,7 +64,7 @@ class PeerEvents(LinkEvents):
             if group.links.cluster_id:
                 group.links.identity.refuse(peer, OTHER_CLUSTER)
                 return
-            core.cluster_exists()
+            core.cluster_exists(now)
         skips = group.skips
         has_other_skips = peer in skips.of_peers and skips.of_peers[peer] != skips.own
         if has_other_skips and not self._passes_skip_check(peer, content):

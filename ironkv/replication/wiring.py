@@ -180,7 +180,6 @@ class Wiring:
         was_removed = book.is_removed
         book.set_members(core.configuration, applied, group.relocation.source)
         group.membership.poll()
-        group.membership_record.update(core.configuration, recovering=core.recovering)
         group.links.cluster_id = applied.cluster_id
         group.links.learners = core.configuration.learners
         group.links.set_peers(book.peers, book.founders)

@@ -9,6 +9,11 @@ from ironkv.system.units import duration
 
 CHECKING: Final = "checking the files"
 """Phase before the loading, in which no port is open yet (`storage.integrity_check`)."""
+AWAITS_FOUNDING: Final = (
+    "is empty, and waits for a cluster. If the cluster is new, run `ironkv members found`. If all its nodes "
+    "have lost their data, use `ironkv restore`. Otherwise start the other nodes"
+)
+"""What the log, errors and tools say about a node that has no data, and has heard of no cluster."""
 CATCHING_UP: Final = "catching up with the leader"
 """First phase of the warm-up that follows the loading (`features.health.warm_up`)."""
 

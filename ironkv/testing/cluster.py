@@ -43,7 +43,8 @@ class Cluster(NodeSet):
         members = [(f"node{i + 1}", ports[3 * i], ports[3 * i + 1]) for i in range(size)]
         http_ports = {members[i][0]: ports[3 * i + 2] for i in range(size)}
         super().__init__(
-            [self._node(name, node_file(name, members, self._settings, http_ports)) for name in http_ports]
+            [self._node(name, node_file(name, members, self._settings, http_ports)) for name in http_ports],
+            is_new=True,
         )
 
     def _node(self, node_id: str, text: str) -> Node:

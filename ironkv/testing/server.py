@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Self
 
-from ironkv.admin.local.cluster import Sections, node_file
+from ironkv.admin.local.cluster import NodeSet, Sections, node_file
 from ironkv.admin.local.nodes import Node
 from ironkv.admin.local.processes import Process
 from ironkv.testing.ports import free_ports
@@ -32,6 +32,7 @@ class Server(Node):
         settings: Sections | None = None,
         environment: Mapping[str, str] | None = None,
     ) -> None:
+        self._is_new_member = bool((settings or {}).get("cluster", {}).get("enabled"))
         workspace = self._workspace = Workspace(parent, environment)
         port, cluster_port, http_port = free_ports(3)
         text = node_file("node1", [("node1", port, cluster_port)], settings or {}, {"node1": http_port})
@@ -57,6 +58,9 @@ class Server(Node):
         """Start the node unless it runs, and wait until it serves. Raises RuntimeError with its log."""
         process = self.process() or super().start()
         wait_until_loaded(self)
+        if self._is_new_member and (facts := self.facts()) and facts.awaits_founding:
+            NodeSet([self], is_new=True).wait_for_leader()
+        self._is_new_member = False
         return process
 
     def flush(self) -> None:

@@ -135,6 +135,7 @@ class Run:
         """Start the nodes, inject faults, end the faults, and wait for progress."""
         for host in self.hosts.members:
             host.start()
+        self.hosts.found()
         wait_for(self.hosts.level, "a cluster", PROGRESS_S, 0.1)
         clients = threading.Thread(target=self.load.run)
         clients.start()

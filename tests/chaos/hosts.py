@@ -12,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from ironkv.admin.client.founding import found
 from ironkv.admin.local.nodes import Node, NodeFileSettings
 from ironkv.testing import wait_for
 from tests.chaos.network import Network, needed
@@ -151,6 +152,11 @@ class Hosts:
         """Return the node that a joining node contacts: the leader, or else any node that is up."""
         up = [host for host in self.members if host is not newcomer and host.is_up()]
         return self.leader() or next(iter(up), None)
+
+    def found(self) -> None:
+        for host in self.members:
+            host.ensure_up()
+        found(self.all[0].access, 60.0)
 
     def wait_for_leader(self, timeout: float = 60.0) -> Host:
         return wait_for(self.leader, "a leader", timeout, 0.05)

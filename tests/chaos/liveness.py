@@ -27,6 +27,7 @@ from unittest import mock
 import trustme
 
 from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply, Reply, maps
+from ironkv.admin.client.founding import found
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.admin.local.nodes import Node, NodeFileSettings
 from ironkv.testing import wait_for
@@ -200,6 +201,7 @@ class Site:
     def start(self) -> None:
         for node in self.nodes:
             node.start()
+        found(self.nodes[0].access, PATIENCE_S)
         self.proxy.start_serving()
         for node in self.nodes:
             self.wait_until_member(node, PATIENCE_S)

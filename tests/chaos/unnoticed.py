@@ -301,6 +301,7 @@ def _run(hosts: Hosts, options: argparse.Namespace) -> None:
     """Run the faults, judge the history and print the counts. Raises Violation, also within a group."""
     faults = Faults(hosts, options.seed)
     workload = Workload(options.seed, options.pause, faults.costing_leaders)
+    hosts.found()
     wait_for(hosts.level, "a cluster", pause=0.1)
     wait_for(lambda: _has_sessions(hosts), "the newest feature level")
     nodes = [(host.host, host.port) for host in hosts.members]

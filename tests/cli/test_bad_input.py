@@ -34,6 +34,7 @@ Run = Callable[..., tuple[int, str]]
 
 ONLINE = {
     "status": "", "doctor": "", "members": "", "members add": "n4 127.0.0.1 1 2", "members remove": "n4 -y",
+    "members found": "",
     "members promote": "n4", "members transfer": "n4", "snapshot": "", "backup": "new", "import": "rdb",
     "migrate": "redis://127.0.0.1:{port} --finish", "archive forget": "s3://bucket/prefix",
     "shards": "", "shards status": "", "shards add": "127.0.0.1:1 -y", "shards rebalance": "-y",

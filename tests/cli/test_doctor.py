@@ -67,15 +67,12 @@ def cluster(**of_node2: str) -> list[NodeStatus]:
     return well
 
 
-def test_founder_whose_settings_list_only_itself_is_reported_among_several_machines() -> None:
+def test_empty_node_names_the_founding_command_and_the_restore() -> None:
     nodes = cluster()
-    nodes[0] = replace(nodes[0], info={**nodes[0].info, "raft_founds_alone": "1"})
-    assert wrong(nodes) == []
-    nodes[0] = replace(nodes[0], members=[{"id": name, "host": name, "online": 1} for name in IDS])
+    nodes[1] = replace(nodes[1], info={**nodes[1].info, "raft_awaits_founding": "1"})
     (finding,) = wrong(nodes)
-    assert (finding.level, finding.subject) == (Level.WARNING, "cluster")
-    assert "cluster.join" in finding.text
-    assert "bundle" in finding.text  # `ironkv init` refuses that setting
+    assert "`ironkv members found`" in finding.text
+    assert "`ironkv restore`" in finding.text
 
 
 def test_empty_node_is_not_blamed_for_lacking_the_clusters_users() -> None:

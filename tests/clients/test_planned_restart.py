@@ -39,7 +39,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeSet]:
         ]
         file.write_text("\n".join(lines) + "\n")
         nodes.append(Node(NodeFileSettings.read(file), directory, environment=surroundings()))
-    cluster = NodeSet(nodes)
+    cluster = NodeSet(nodes, is_new=True)
     try:
         cluster.start()
         yield cluster

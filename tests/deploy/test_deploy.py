@@ -186,7 +186,7 @@ def test_sandbox_of_a_node_does_not_hide_the_free_memory() -> None:
 def test_cleaning_one_systemd_unit_deletes_no_data_of_other_nodes() -> None:
     """`systemctl clean --what=state` deletes all directories that `StateDirectory` names."""
     (directories,) = re.findall("^StateDirectory=(.+)", UNIT.read_text(), re.MULTILINE)
-    assert directories.split() == ["ironkv/%i", "ironkv/%i.members"]
+    assert directories.split() == ["ironkv/%i"]
 
 
 @pytest.mark.system

@@ -26,7 +26,7 @@ class Release(NodeSet):
     """Nodes with the settings of the chart's pods. Only addresses, paths and ports differ."""
 
     def __init__(self, directory: Path, **values: str) -> None:
-        super().__init__([])
+        super().__init__([], is_new=True)
         self._values = values
         self.directory = directory
         self._ports = [free_ports(3) for _ in range(5)]
@@ -79,7 +79,6 @@ class Release(NodeSet):
         node = self[pod]
         node.kill()
         shutil.rmtree(node.data_dir)
-        shutil.rmtree(f"{node.data_dir}.members", ignore_errors=True)  # a pod keeps only its volume
         node.start()
 
 
@@ -108,7 +107,7 @@ def test_release_grows_from_three_to_five_pods_that_may_lose_their_volumes(tmp_p
     release = Release(tmp_path)
     try:
         release.upgrade(replicas=3, founders=3)
-        release.wait_until_level()
+        release.start()
         release.write("SET", "kept", "yes")
         release.upgrade(replicas=5, founders=3)
         release.wait_for_voters(5)
@@ -125,7 +124,7 @@ def test_single_founder_with_an_empty_volume_begins_no_second_cluster(tmp_path: 
     release = Release(tmp_path)
     try:
         release.upgrade(replicas=1, founders=1)
-        release.wait_until_level()
+        release.start()
         release.write("SET", "kept", "yes")
         release.upgrade(replicas=3, founders=1)
         release.wait_for_voters(3)

@@ -116,26 +116,16 @@ def test_two_clusters_of_one_name(cluster: Cluster) -> None:
     assert_has_all_data(cluster)
 
 
-def test_founders_wait_until_their_records_are_moved_away(cluster: Cluster) -> None:
-    founders = [*cluster.nodes]
+def test_nodes_that_have_lost_all_disks_wait_until_they_are_told_to_begin_anew(cluster: Cluster) -> None:
+    guide = section(cluster, "Found a cluster")
+    port = f"-p {cluster.nodes[0].port}"
+    assert "exists already" in guide.run("ironkv members found", options=port)
     name_all_nodes(cluster)
     set_cluster(cluster["node3"], join="")
-    cluster.nodes.append(cluster.newcomer("node4", founders[0]))
-    cluster.start()
-    cluster.wait_until_level()
     cluster.kill_all()
-    cluster.nodes.pop()
-    for node in founders:
+    for node in cluster.nodes:
         move_away(node.data_dir)
         node.start()
-    wait_for(
-        lambda: all("will not create a new" in node.log_tail() for node in founders), "the founders wait"
-    )
-
-    cluster.kill_all()
-    for node in founders:
-        record = section(cluster, "Two clusters of one name").command("DIR.members", {"DIR": node.data_dir})
-        shell(f"mv {record} {node.id}.record", cluster.directory)
-        move_away(node.data_dir)
-    cluster.start()
+    wait_for(lambda: all("waits for a cluster" in node.log_tail() for node in cluster.nodes), "they wait")
+    assert "the cluster is founded" in guide.run("ironkv members found", options=port)
     assert cluster.write("DBSIZE") == 0

@@ -77,7 +77,7 @@ def set_up_prometheus(site: Installation, monitors: str = "node1 node2") -> None
 
 def set_up(site: Installation, *, has_redis: bool) -> None:
     section = "production.md", "Start the cluster"
-    init, install, doctor = filled(*blocks_of(*section), {"6gb": "256mb"}).splitlines()
+    init, install, found, doctor = filled(*blocks_of(*section), {"6gb": "256mb"}).splitlines()
     printed = site.machines.run(ADMIN, f". ./bucket.env\n{init}")
     assert install in printed
     assert doctor in printed
@@ -90,6 +90,8 @@ def set_up(site: Installation, *, has_redis: bool) -> None:
         printed += site.machines.run(ADMIN, command_of(*MIGRATION, "ironkv init --proxy-port"))
         site.proxy_port = 6390
     printed += site.machines.run(ADMIN, install)
+    assert printed.count(found) == 1
+    site.machines.run(ADMIN, found)
     printed += site.machines.run(ADMIN, *blocks_of("production.md", "Add a machine for the application"))
     site.check_doctor()
     findings = site.machines.attempt(ADMIN, doctor)[1]

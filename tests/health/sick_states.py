@@ -396,7 +396,7 @@ def empty_cluster_at_the_archive_of_another(directory: Path) -> Iterator[Node]:
         wait_until_uploaded(node)
         node.kill()
         shutil.rmtree(node.data_dir)
-        cluster.start()
+        cluster.found()
         yield node
 
 

@@ -311,9 +311,10 @@ class Deployment:
             if self._container_mb is None:
                 self._disks.enter_context(small_disk(self.disk_of(node), DISK_MB << 10))
             nodes.append(node)
-        self.shards[name] = NodeSet(nodes)
+        self.shards[name] = NodeSet(nodes, is_new=True)
         for node in nodes:
             self.start(node)
+        self.shards[name].wait_for_leader(LIMIT_S)
         self.settle(name)
         return self.shards[name]
 

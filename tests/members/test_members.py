@@ -176,7 +176,6 @@ def test_replaced_founders_do_not_found_a_second_cluster() -> None:
             cluster.nodes.remove(node)
             node.kill()
             shutil.rmtree(node.data_dir)
-            shutil.rmtree(f"{node.data_dir}.members")  # else they wait without a call of node3
         cluster.nodes += founders
         for node in founders:
             node.start()
@@ -186,24 +185,6 @@ def test_replaced_founders_do_not_found_a_second_cluster() -> None:
         for node in founders:
             assert says(node).startswith("CLUSTERDOWN")
         assert says(newcomer) == "b'1'"
-
-
-@pytest.mark.nightly
-def test_founders_with_lost_disks_found_no_second_cluster_without_contact() -> None:
-    """They start empty, with their old settings, while the member that has the data is down."""
-    with Cluster(2) as cluster:
-        founders = [*cluster.nodes]
-        add_node3(cluster)
-        cluster.kill_all()
-        for node in founders:
-            shutil.rmtree(node.data_dir)
-            node.start()
-        for node in founders:
-            waits = "this node was in a cluster with node3. It waits for a member"
-            wait_for(lambda node=node, waits=waits: waits in node.log_tail(), "it knows that one exists")
-        time.sleep(3)
-        for node in founders:
-            assert says(node).startswith("CLUSTERDOWN")
 
 
 def test_node_removed_while_down_causes_no_election_and_can_return(cluster: Cluster) -> None:

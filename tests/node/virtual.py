@@ -20,6 +20,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from heapq import heappop, heappush
 from itertools import count
+from math import inf
 from pathlib import Path
 from queue import SimpleQueue
 from types import SimpleNamespace
@@ -398,16 +399,24 @@ class Cluster:
         self._events: list[tuple[float, int, Callable[[], Any]]] = []
         self._order = count()
         self.automatic_disk = True
+        self.is_new = True
+        """Whether no node has had a log yet. Until then, each node that boots is told to found a cluster."""
 
     def boot(self, *names: str) -> Cluster:
         for name in names or self.names:
             with versions.as_version(self.levels.get(name, versions.OLD)):
                 node = self.nodes[name] = VirtualNode(self, self._settings(name))
+            self._note_logs()
+            if self.is_new:
+                node.core.found(inf)
             for other in self.nodes.values():
                 if other is not node:
                     self._introduce(other, node)
                     self._introduce(node, other)
         return self
+
+    def _note_logs(self) -> None:
+        self.is_new &= all(node.core.is_blank for node in self.nodes.values())
 
     @staticmethod
     def _introduce(node: VirtualNode, peer: VirtualNode) -> None:
@@ -418,6 +427,7 @@ class Cluster:
 
     def crash(self, name: str) -> None:
         """Stop a node as by SIGKILL. Data that is not on disk is lost, and so are the frames to the node."""
+        self._note_logs()
         self.nodes.pop(name).close()
         for pair in self.wires:
             if pair[1] == name:
@@ -549,7 +559,10 @@ class Cluster:
         return max(leaders, key=lambda n: n.core.term)
 
     def elect(self, name: str | None = None) -> VirtualNode:
-        """Make `name`, or any node, the leader with a lease, and return it."""
+        """Make `name`, or any node, the leader with a lease, and return it. Empty nodes found a cluster."""
+        if all(node.core.is_blank for node in self.nodes.values()):
+            for node in self.nodes.values():
+                node.core.found(inf)
         for _ in range(100):
             self.advance(100)
             # A node that started with an empty directory does not vote until it has caught up.

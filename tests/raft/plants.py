@@ -62,8 +62,8 @@ PLANTS = (
     Plant(
         "learners stand for election",
         "raft/core.py",
-        "if not (self._hard.durable and self._members.may_stand(self._log.commit)):",
-        "if not self._hard.durable:",
+        "not (self._hard.durable and self._members.may_stand(self._log.commit)):",
+        "not self._hard.durable:",
         (STORIES, CORE),
     ),
     Plant(

@@ -26,7 +26,7 @@ from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import Append, Entry, EntryKind, Message, Role, WriteId
 from tests.sim import describe
 from tests.sim.disk import Disk
-from tests.sim.node import JOINED, follow_record
+from tests.sim.node import JOINED
 
 TIMEOUT_MS = 100.0
 HEARTBEAT_MS = 20.0
@@ -66,8 +66,7 @@ class Node:
         """(index, term) of the state on disk. Entries up to this index are not applied again."""
         self.members = Configuration(config.voters)
         """The configuration in the snapshot."""
-        self.wiped = self.cluster_exists = False
-        """`cluster_exists`: whether the file beside the directory says so (node/membership_record.py)."""
+        self.wiped = False
 
     def start(self, now: float) -> None:
         self.applied = []
@@ -83,13 +82,9 @@ class Node:
             index,
             self.disk.members((index, self.members)),
         )
-        if self.cluster_exists:
-            self.core.cluster_exists()
+        self.core.found(float("inf"))  # the rules for empty nodes must hold even if each is told to found
 
     def wipe(self, *, joins: bool) -> None:
-        _, members = self.disk.members((self.snapshot[0], self.members))[-1]
-        if self.snapshot[0] + self.disk.last_index:
-            self.cluster_exists = follow_record(self.cluster_exists, self.disk, members, self.config.voters)
         self.disk = Disk()
         self.disk.hard = HardState(recovering=True)
         self.config = replace(self.config, incarnation=self.config.incarnation + 1)

@@ -13,10 +13,6 @@ SLOW_DISKS = ("tests/replication/test_slow_disk.py", WHOLE)
 DELIVERY = ("tests/replication/test_delivery.py", WHOLE)
 INVARIANTS = ("tests/replication/test_invariants.py",)
 ROLLBACKS = ("tests/replication/test_rollbacks.py",)
-LONE_FOUNDER = (
-    "tests/replication/test_lone_founder.py",
-    "tests/sim/test_whole.py::test_a_lone_founder_exits_only_with_the_whole_proof",
-)
 DAMAGE = ("tests/replication/test_damaged_files.py",)
 SCRUBBING = ("tests/replication/test_scrubbing.py",)
 TRANSFER = (
@@ -326,62 +322,6 @@ PLANTS = (
         ("tests/replication/test_rollbacks.py",),
     ),
     Plant(
-        "lone founder: it keeps serving the second cluster",
-        "replication/divergence/lone_founder.py",
-        "group.scheduler.guard(self._exit, peer)",
-        "pass",
-        LONE_FOUNDER,
-    ),
-    Plant(
-        "lone founder: it starts again after its exit",
-        "replication/divergence/lone_founder.py",
-        "self._group.persistence.directory.refuse_starts(reason)",
-        "pass",
-        LONE_FOUNDER,
-    ),
-    Plant(
-        "lone founder: a leader without a majority stops it",
-        "replication/divergence/lone_founder.py",
-        "self._group.confirm(self._send_claims)",
-        "self._send_claims(True)",
-        LONE_FOUNDER,
-    ),
-    Plant(
-        "lone founder: a leader without the secret stops it",
-        "replication/divergence/lone_founder.py",
-        "not group.links.identity.secret or peer in group.links.identity.proved",
-        "True",
-        LONE_FOUNDER,
-    ),
-    Plant(
-        "lone founder: a claim for another address stops it",
-        "replication/divergence/lone_founder.py",
-        "Address(claim.host, claim.port, claim.cluster_port) == group.address_book.own",
-        "True",
-        LONE_FOUNDER,
-    ),
-    Plant(
-        "lone founder: members add stops another cluster",
-        "replication/divergence/lone_founder.py",
-        "core.configuration.electors",
-        "core.configuration.everybody",
-        LONE_FOUNDER,
-    ),
-    Plant(
-        "lone founder: a cluster that has had members exits",
-        "replication/divergence/lone_founder.py",
-        "index == FOUNDING_INDEX",
-        "True",
-        LONE_FOUNDER,
-    ),
-    Plant(
-        "lone founder: a restored cluster exits",
-        "replication/divergence/lone_founder.py",
-        "members.cluster_id == group.persistence.directory.incarnation",
-        "True",
-        LONE_FOUNDER,
-    ),
-    Plant(
         "two clusters of one name are merged",
         "replication/peer_events.py",
         "                group.links.identity.refuse(peer, OTHER_CLUSTER)\n                return\n",
@@ -391,15 +331,8 @@ PLANTS = (
     Plant(
         "an empty node founds a cluster although a member of an existing one has called it",
         "replication/peer_events.py",
-        "                return\n            core.cluster_exists()\n",
+        "                return\n            core.cluster_exists(now)\n",
         "                return\n",
-        ("tests/replication/test_lost_disks.py",),
-    ),
-    Plant(
-        "an empty node founds a cluster although the record beside its directory names other members",
-        "replication/peer_events.py",
-        "if self.cluster_exists or record.others:",
-        "if self.cluster_exists:",
         ("tests/replication/test_lost_disks.py",),
     ),
     Plant(

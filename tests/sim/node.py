@@ -26,13 +26,6 @@ JOINED: Final = Configuration(addresses=(("n1", Address("10.0.0.1", 1, 2)),))
 """Initial configuration of a node that joins a cluster: the addresses that it received."""
 
 
-def follow_record(exists: bool, disk: Disk, members: Configuration, founders: frozenset[str]) -> bool:
-    """Return whether the membership record exists when a disk is lost (ironkv/node/membership_record.py)."""
-    if not members.cluster_id:
-        return exists
-    return (exists and disk.hard.recovering) or bool(members.everybody - founders)
-
-
 class Node:
     """One node. `life` counts its starts, and events that were scheduled before a restart are dropped."""
 
@@ -45,8 +38,6 @@ class Node:
         self.disk = Disk(recovering=not self.file.voters or cluster.begins_fresh)
         self.lost: list[Disk] = []
         """Disks that the node has lost since it last completed a recovery."""
-        self.cluster_exists = False
-        """Whether the file beside the directory says so (ironkv/node/membership_record.py)."""
         self.incarnation = next(cluster.incarnations)
         self.known: dict[str, int] = {}
         """Incarnations of the other nodes that this process knows."""
@@ -120,11 +111,15 @@ class Node:
             self.disk.members((index, members)),
             self.clock() - self.rate * (self.cluster.now - self.crashed_at),
         )
-        if self.cluster_exists:
-            self.core.cluster_exists()
+        if self.core.is_blank and not any(node.has_had_log for node in self.cluster.nodes.values()):
+            self.core.found(inf)
         self.cluster.tell(f"{self.name} starts, term {self.core.term} log {self.disk.last_index}")
         self.cluster.connections(self.name, up=True)
         self.work()
+
+    @property
+    def has_had_log(self) -> bool:
+        return any(disk.last_index for disk in (self.disk, *self.lost))
 
     def crash(self) -> None:
         self.cluster.tell(f"{self.name} crashes")
@@ -149,8 +144,6 @@ class Node:
         if not self.disk.hard.recovering:
             self.lost.clear()
         self.lost.append(self.disk)
-        _, members = self.disk.members((self.snapshot.index, self.snapshot.members))[-1]
-        self.cluster_exists = follow_record(self.cluster_exists, self.disk, members, self.file.voters)
         self.disk = Disk(recovering=True)
         self.founding = JOINED if joins else self.file
         self.snapshot = Snapshot(0, 0, 0, self.founding)
@@ -203,7 +196,7 @@ class Node:
         mine = self.now.members.cluster_id
         must(not (mine and cluster_id) or mine == cluster_id, "the nodes have founded two clusters")
         if cluster_id and not mine:
-            self.core_now.cluster_exists()
+            self.core_now.cluster_exists(self.clock())
         self.core_now.step(message, self.clock())
         self.work()
 

@@ -15,7 +15,7 @@ from ironkv.errors import UNKNOWN
 from ironkv.features.tracking.tracked_client import TrackedClient
 from tests.programs import REDIS
 from tests.sim.checks import Violation
-from tests.sim.whole import knobs, liveness, retrying_clients, scenes, second_cluster, seeds, troubles
+from tests.sim.whole import knobs, liveness, lost_disks, retrying_clients, scenes, seeds, troubles
 from tests.sim.whole.bystanders import AS_GUEST, WITH_KEYS, WITHOUT_KEYS, requests_of
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.clients import Client
@@ -64,7 +64,6 @@ def test_each_drawn_constant_exists() -> None:
         *knobs.OF_WAITS,
         *knobs.OF_HANGING_DISKS,
         *knobs.OF_MASS_EXPIRY,
-        *knobs.OF_CLAIMS,
         *knobs.OF_SICK_LEADERS,
         *knobs.OF_MEMORY_LIMITS,
     ):
@@ -133,8 +132,8 @@ def test_retries_leave_no_copies_while_the_disks_hang(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [300, 301])
-@pytest.mark.parametrize("gap", ["", *second_cluster.GAPS])
-def test_a_lone_founder_exits_only_with_the_whole_proof(seed: int, gap: str) -> None:
+@pytest.mark.parametrize("has_survivor", [False, True])
+def test_nodes_wait_after_the_loss_of_their_disks(seed: int, has_survivor: bool) -> None:
     with place() as path:
         cluster = Cluster(seed, path)
         with cluster._applied():
@@ -142,7 +141,7 @@ def test_a_lone_founder_exits_only_with_the_whole_proof(seed: int, gap: str) -> 
             if cluster.proxies is not None:
                 cluster.proxies.proxy.start()
             cluster.world.run_until(2500)
-            second_cluster.run(cluster, cluster.chance, gap)
+            lost_disks.run(cluster, cluster.chance, has_survivor)
 
 
 def test_a_paused_node_accepts_a_connection_before_it_reads_from_it(calm: Cluster) -> None:

@@ -74,7 +74,7 @@ def _use_running_nodes(fields: Fields, cluster: Cluster, archive: Path) -> None:
     cluster.wait_until_level()
     cluster.proxy()
     wait_for(lambda: fields.add("status", *port)["proxies"], "the proxy has reported to the nodes")
-    for subcommand in ("doctor", "members", "snapshot"):
+    for subcommand in ("doctor", "members", "members found", "snapshot"):
         fields.add(subcommand, *port)
     fields.add("watch", "order", "--after", "0-0", "--count", 1, *port)
     fields.add("backup", "backup", *port)

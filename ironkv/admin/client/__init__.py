@@ -14,6 +14,7 @@ Reading order
     endpoints        chooses one of several nodes that the operator has listed
     outcomes         classifies errors by whether the failed command may be sent again
     cluster_client   finds the leader, and continues after a failover
+    founding         creates a new cluster from empty nodes
     snapshot_wait    waits for a snapshot as long as it makes progress
     shard_status     the shards of a cluster, as one node knows them
 """

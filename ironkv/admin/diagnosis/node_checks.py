@@ -19,7 +19,7 @@ from ironkv.admin.diagnosis.findings import (
     warning,
 )
 from ironkv.admin.diagnosis.node_status import LEADER, RECENTLY, NodeStatus, fields
-from ironkv.system.progress import progress_of
+from ironkv.system.progress import AWAITS_FOUNDING, progress_of
 from ironkv.system.units import duration, size
 
 NEAR: Final = 0.9
@@ -58,7 +58,7 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
             checks = [_loading]
         else:
             checks = [
-                _membership, _founding, _replicas, _writes, _maxmemory, _storage, progress, followers,
+                _membership, _replicas, _writes, _maxmemory, _storage, progress, followers,
                 _standby, _blocked_clients, waits, _clients, _internal_error, _starts, _warm_up, _damage,
                 _unpacking,
             ]  # fmt: skip
@@ -111,17 +111,6 @@ def _warm_up(node: NodeStatus) -> Iterator[Finding]:
         yield trouble(WARM_UP, f"{node.id} is still {work} after its start{advice}")
 
 
-def _founding(node: NodeStatus) -> Iterator[Finding]:
-    # If all members share one machine, its replacement leaves no first cluster to conflict with.
-    if node.info.get("raft_founds_alone") == "1" and len({each.get("host") for each in node.members}) > 1:
-        yield warning(
-            "cluster",
-            f"the settings of {node.id} list no other member, so a replacement of its machine would found a "
-            "second, empty cluster. Unless a new bundle has added the other members, set cluster.join to the "
-            "address of one of them. Then restart the node",
-        )
-
-
 def _membership(node: NodeStatus) -> Iterator[Finding]:
     if node.waits_for_operator:
         yield trouble("state", f"{node.id} reaches no leader, and {node.waits_for_operator}")
@@ -131,6 +120,8 @@ def _membership(node: NodeStatus) -> Iterator[Finding]:
             f"{node.id} is not a member of the cluster, and serves no keys. Stop it if it was removed. "
             "Otherwise add it with `ironkv members add`",
         )
+    elif node.info.get("raft_awaits_founding") == "1":
+        yield trouble("state", f"{node.id} {AWAITS_FOUNDING}")
     elif node.is_recovering and not node.info.get("raft_leader"):
         yield trouble(
             "state",

@@ -50,8 +50,10 @@ def wait_for(
 class NodeSet:
     """The nodes of one cluster."""
 
-    def __init__(self, nodes: Sequence[Node]) -> None:
+    def __init__(self, nodes: Sequence[Node], *, is_new: bool = False) -> None:
+        """With `is_new`, the first wait for a leader founds the cluster, unless a node has data."""
         self.nodes = list(nodes)
+        self._is_new = is_new
 
     def __getitem__(self, node_id: str) -> Node:
         return next(node for node in self.nodes if node.id == node_id)
@@ -91,6 +93,10 @@ class NodeSet:
 
         def serving() -> Node | None:
             node = self.leader()
+            if node is not None:
+                self._is_new = False
+            elif self._is_new and all(each and each.awaits_founding for each in self.facts().values()):
+                self.nodes[0].order_founding(force=True)  # several clusters of a test may share an archive
             if node is None or node is other_than:
                 return None
             with contextlib.suppress(OSError, ErrorReply), node.connect(2.0) as client:
@@ -99,6 +105,11 @@ class NodeSet:
             return None
 
         return self._wait(serving, "a leader that serves", timeout)
+
+    def found(self) -> None:
+        """Create a new, empty cluster again after all nodes have lost their data, and wait for its leader."""
+        self._is_new = True
+        self.start()
 
     def wait_until_level(self, timeout: float = TIMEOUT) -> None:
         """Wait until all nodes follow one leader, have applied its commit index and are not recovering."""

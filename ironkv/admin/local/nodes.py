@@ -128,6 +128,11 @@ class Facts:
         return self.all.get("raft_leader"), self.term
 
     @property
+    def awaits_founding(self) -> bool:
+        """Whether the node is empty, and has heard of no cluster."""
+        return self.all.get("raft_awaits_founding") == "1"
+
+    @property
     def progress(self) -> str:
         """Progress of a loading node, such as `loading, 62 %, 8 s left`; empty for other nodes."""
         return progress_of(self.all)
@@ -297,6 +302,20 @@ class Node(BackgroundProgram):
             return Facts.locked() if is_rejected_login(error) else None
         except (OSError, InvalidReply):
             return None
+
+    def order_founding(self, *, force: bool = False) -> None:
+        """Send RAFT FOUND once. It may be too early, so repeat that until there is a leader.
+
+        Raises ErrorReply if the node refuses for good.
+        """
+        try:
+            with self.connect(60.0) as client:
+                client.call("RAFT", "FOUND", *["FORCE"] * force)
+        except OSError:
+            pass
+        except ErrorReply as error:
+            if error.code not in ("TRYAGAIN", "LOADING"):
+                raise
 
     def has_foreign_server(self, facts: Facts | None) -> bool:
         """Return whether `facts` came from another server on this node's port, such as a second cluster's.

@@ -85,6 +85,10 @@ class ClusterDirectory:
         """File which says that the shards have been joined, and have got their slots."""
         return self.path / "data" / "shards-formed"
 
+    def founded_mark(self, shard: NodeSet) -> Path:
+        """Return the file which says that a cluster or shard has been founded, and must not be again."""
+        return self.path / "data" / f"{shard.nodes[0].id}.founded"
+
     @property
     def proxy_file(self) -> Path:
         """File with the port of the proxy, if one runs together with the nodes."""

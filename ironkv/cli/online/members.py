@@ -9,6 +9,7 @@ from typing import Any
 from rich.markup import escape
 
 from ironkv import exit_status
+from ironkv.admin.client import founding
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import Argument, ErrorReply, Reply, mapped, maps
@@ -37,6 +38,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     changes = parser.add_subparsers(
         title="changes", metavar="CHANGE", parser_class=arguments.CommandLineParser
     )
+    creating = add_command(changes, "found", "Create a new, empty cluster from nodes that wait", found)
+    creating.add_argument(
+        "--force", action="store_true",
+        help="create it even if another member or the archive knows the cluster, and so abandon their data",
+    )  # fmt: skip
     adding = add_command(changes, "add", "Add a node. It becomes a voter once it has copied the data", add)
     removing = add_command(changes, "remove", "Remove a node from the cluster immediately", remove)
     promoting = add_command(
@@ -65,7 +71,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="ID",
         help="the new leader (default: the most up-to-date follower)",
     )
-    for each in (parser, adding, removing, promoting, transferring):
+    for each in (parser, creating, adding, removing, promoting, transferring):
         arguments.add_json(each)
         add_options(each)
 
@@ -130,6 +136,15 @@ def add(options: argparse.Namespace) -> int:
     )
     text = f"{options.id} is {what}"
     output.result(options, text, added=options.id)
+    return 0
+
+
+def found(options: argparse.Namespace) -> int:
+    """Found the cluster unless it exists, and wait for its first leader."""
+    if founding.found(access_from(options), TIMEOUT_S, force=options.force):
+        output.result(options, "the cluster is founded", founded=True)
+    else:
+        output.result(options, "the cluster exists already: nothing was changed", founded=False)
     return 0
 
 

@@ -66,8 +66,6 @@ class Roles(Feature):
         yield "raft_term", raft.term
         yield "raft_fresh", int(raft.fresh)
         yield "raft_member", int(raft.member)
-        cluster = self.settings.cluster
-        yield "raft_founds_alone", int(cluster.enabled and len(cluster.nodes) == 1 and not cluster.join)
         yield "raft_feature_level", raft.feature_level
         yield "raft_holds_feature_level", int(is_pinned(self.group))
         yield "raft_cluster_id", f"{raft.cluster_id:x}"

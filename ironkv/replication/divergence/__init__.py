@@ -7,7 +7,6 @@ Reading order
     comparison    compares the digests of all replicas at the same log entry
     skip_check    detects logs that differ because `ironkv skip` was not run on every node
     rollbacks     handles a follower that was started from an older copy of its data directory
-    lone_founder  stops a replaced node that has founded a second cluster
 
 Of the other subpackages, this one may import `peers`, `disk` and `writes`.
 """

@@ -5,7 +5,6 @@ Reading order
     address_book       has the addresses of the members
     member_health      tracks which members are ready to serve clients
     feature_level      enables new kinds of log entries once all members support them
-    membership_record  keeps a list of the members outside the data directory, in case that is lost
     relocation         moves a whole cluster to new addresses
     lineage            identifies this cluster's log, and the clusters that it was restored from
 

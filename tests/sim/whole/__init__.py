@@ -17,7 +17,8 @@ simulated:
     liveness    the last phase of a run: faults that stay, while a healthy majority must serve its clients
     slowness    the faults of that phase in which all disks or all links are slow
     retrying_clients  the fault of that phase in which the disks hang, while clients time out and retry
-    second_cluster  the fault of that phase in which a replaced machine founds a cluster of its own
+    lost_disks      the fault of that phase in which all members lose their disks
+    founding        the command that founds the cluster, and its late repetitions
     tcp         the connections of that phase, on which the real links of the nodes run
     troubles    the faults in one run, and their rates
     outages     disks that hang in the storm, so that held writes meet the other mechanisms

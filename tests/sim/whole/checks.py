@@ -61,8 +61,6 @@ Fact = tuple[int, int, int]
 """Kind, term and checksum of an entry's data."""
 FIRST_USER: Final = b"founder"
 """Name of the user in the settings of the nodes, which no client changes."""
-SECOND_CLUSTER: Final = "has founded a second cluster"
-"""Part of the reason for which a lone founder exits. No member of the first cluster may ever give it."""
 
 
 class Checks:
@@ -206,8 +204,7 @@ class Checks:
     def stopped(self, computer: Computer, fault: FatalError) -> None:
         """Check that a node stops itself only for an exception, its disk, or an effect in an upgrade."""
         self.cluster.tell(f"{computer.name} stops itself: {fault}")
-        is_never_right = isinstance(fault, InvariantViolation) or SECOND_CLUSTER in str(fault)
-        must(not is_never_right, f"{computer.name} stops itself: {fault}")
+        must(not isinstance(fault, InvariantViolation), f"{computer.name} stops itself: {fault}")
         if self.cluster.exceptions.check_exit(computer, fault):
             return
         is_mixed = self.cluster.planted and self.cluster.upgrading and "runs another version" in str(fault)

@@ -25,7 +25,7 @@ from tests import versions
 from tests.node.virtual import OpenNode
 from tests.sim import describe
 from tests.sim.checks import Violation, must
-from tests.sim.whole import lifecycle, relocation, threads
+from tests.sim.whole import founding, lifecycle, relocation, threads
 from tests.sim.whole.lmdb import Disk, PowerCut, Table
 from tests.sim.whole.membership import Joiner
 from tests.sim.whole.world import WALL_MS, Timer
@@ -248,6 +248,7 @@ class Computer:
         self.process = process
         self.cluster.checks.started(self)
         self.do(process.join)
+        founding.after_start(self)
         self.cluster.connections(self.name, up=True)
 
     def crash(self) -> None:

@@ -12,7 +12,7 @@ Each node of the majority has a client, which writes a value that needs a large 
 - Every request must get a reply within `REPLY_MS`, even if that is an error.
 
 Some seeds get a fault of `slowness` or of `retrying_clients` instead, which affects all nodes. Others
-end with a `second_cluster`.
+end with `lost_disks`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.raft.voters import majority
 from tests.sim.checks import must
-from tests.sim.whole import retrying_clients, second_cluster, seeds, slowness
+from tests.sim.whole import lost_disks, retrying_clients, seeds, slowness
 from tests.sim.whole.callers import Caller, Request, Wire
 from tests.sim.whole.tcp import PACKET_MAX, Tcp
 
@@ -44,7 +44,7 @@ SLOW_SHARE: Final = 0.3
 HANGING_SHARE: Final = 0.2
 """Share of the other seeds whose disks hang under `retrying_clients`."""
 FOUNDING_SHARE: Final = 0.25
-"""Share of the remaining seeds in which a replaced machine founds a second cluster."""
+"""Share of the remaining seeds in which the voters lose their disks."""
 
 
 class Customer(Caller):
@@ -131,9 +131,7 @@ def run(cluster: Cluster) -> None:
         return
     founding = cluster.knobs.chance("second cluster")
     if cluster.seed not in seeds.WITHOUT_PAIRS and founding.random() < FOUNDING_SHARE:
-        gap = founding.choice(second_cluster.GAPS) if founding.random() < 0.6 else ""
-        second_cluster.run(cluster, founding, gap)
-        cluster.checks.logs_match()
+        lost_disks.run(cluster, founding)
         return
     # Faults of the leader reveal more.
     candidates = voters if chance.random() < 0.2 else [name for name in voters if name != leader.name]

@@ -76,7 +76,7 @@ WITHOUT_SECRET_REPLIES: Final = frozenset(FAILED[: FAILED.index(100021) + 1])
 WITHOUT_HELD_WRITES: Final = frozenset(FAILED[: FAILED.index(100109) + 1])
 """Seeds that failed before runs drew `knobs.OF_OUTAGES`, and had `retrying_clients` and a fail-fast port."""
 WITHOUT_PAIRS: Final = frozenset(FAILED[: FAILED.index(100109) + 1])
-"""Seeds that failed before runs had `outages`, `mass_expiry`, `second_cluster` and the pairs of these."""
+"""Seeds that failed before runs had `outages`, `mass_expiry`, `lost_disks` and the pairs of these."""
 WITHOUT_GROWING_READS: Final = frozenset(FAILED[: FAILED.index(30185) + 1])
 """Seeds that failed before the signals of `long_reads` could abort a read for lack of memory."""
 WITHOUT_PUBLISHING_TRANSACTIONS: Final = frozenset(FAILED[: FAILED.index(30185) + 1])

@@ -193,7 +193,7 @@ def test_a_shard_with_another_secret_or_without_its_state_is_named(ctl: Ctl, tmp
         node.kill()
         shutil.rmtree(node.data_dir)
         file.write_text(file.read_text().replace("[cluster]\n", "[cluster]\nsharded = true\n"))
-        b.start()
+        b.found()
         for tool in ("status", "doctor"):
             status, out, _ = ctl(tool, "-u", node.url)
             assert status
@@ -370,6 +370,7 @@ def test_a_local_cluster_with_shards(ctl: Ctl, tmp_path: Path) -> None:
 
         assert ctl("cluster", "stop", "shard1", *at)[0] == 0
         shutil.rmtree(tmp_path / "data" / "node1")
+        (tmp_path / "data" / "node1.founded").unlink()
         status, out, _ = ctl("cluster", "start", *at)
         assert status == 1
         assert "shard1 is not part of the cluster" in out
