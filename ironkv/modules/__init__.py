@@ -21,5 +21,5 @@ may use a module's commands, and every replica and every offline tool must be ab
 design/requests.md and design/recipes.md.
 """
 
-NAMES: tuple[str, ...] = ("json", "search", "feeds", "shards", "archive", "migration", "bloom")
+NAMES: tuple[str, ...] = ("json", "search", "feeds", "shards", "archive", "migration", "bloom", "queues")
 """The modules of this build. Each comes after those that it needs. No other place in a node names one."""

@@ -60,6 +60,8 @@ class Module(NamedTuple):
     """A subclass of `ModulePart`, which builds the module's features and places their gates."""
     info_sections: Sequence[str] = ()
     """Titles of the module's own sections of INFO, which its features fill with `reports`."""
+    long_info_sections: Sequence[str] = ()
+    """Titles of further sections, which INFO returns only if they are named, and not for `everything`."""
     metrics: Sequence[str] = ()
     """Functions (stats) -> Prometheus metrics. `ModulePart.stats` supplies the figures."""
     console_routes: Sequence[str] = ()

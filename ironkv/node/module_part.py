@@ -47,10 +47,14 @@ class ModulePart:
         needs.
         """
 
-    # -- for the HTTP port. Both methods run on the event loop at each request, so they must be quick.
+    # -- for the HTTP port. These methods run on the event loop at each request, so they must be quick.
 
     def stats(self) -> dict[str, Any]:
         """Return further entries of the node's stats, for /status and for `Module.metrics`."""
+        return {}
+
+    def stats_with_names(self) -> dict[str, Any]:
+        """Return stats for `Module.metrics` that name keys. Only a user who may run INFO gets them."""
         return {}
 
     def console_data(self) -> dict[str, Any]:

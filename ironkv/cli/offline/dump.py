@@ -448,6 +448,10 @@ def _overview(source: DataSource, machine: StateMachine, options: argparse.Names
             output.size(each["bytes"]),
         )
     out.print(rows)
+    for listing in LISTINGS:
+        for name in filter(facts.__contains__, listing.tables):
+            out.print()
+            output.report(listing.tables[name](facts[name]))
 
 
 def overview(source: DataSource, machine: StateMachine) -> dict[str, Any]:

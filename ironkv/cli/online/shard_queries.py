@@ -18,10 +18,13 @@ AT_ONCE: Final = 64
 """Maximum number of nodes that are queried at the same time."""
 
 
-def read_cluster(access: Access) -> ClusterFacts:
-    """Query all nodes of all shards for all that a check may need. Raises Unreachable."""
-    nodes = read_status(access, "everything", parameters=["*"])
-    return ClusterFacts(nodes, _read_shards(access, nodes, "everything", parameters=["*"]))
+def read_cluster(access: Access, *further: str) -> ClusterFacts:
+    """Query all nodes of all shards for all that a check may need, and for `further` sections of INFO.
+
+    Raises Unreachable.
+    """
+    nodes = read_status(access, "everything", *further, parameters=["*"])
+    return ClusterFacts(nodes, _read_shards(access, nodes, "everything", *further, parameters=["*"]))
 
 
 def shard_of(nodes: Sequence[NodeStatus]) -> str:

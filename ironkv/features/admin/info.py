@@ -35,9 +35,11 @@ TITLES: Final = (
     *sorted(title for module in MODULES for title in module.info_sections),
     "Host", "Health", "Keyspace",
 )  # fmt: skip
-SECTIONS: Final = {title.lower(): title for title in TITLES}
+_LONG_TITLES: Final = sorted(title for module in MODULES for title in module.long_info_sections)
+SECTIONS: Final = {title.lower(): title for title in (*TITLES, *_LONG_TITLES)}
 """Titles of the sections by name, in the order in which INFO always returns them."""
-EVERY: Final = frozenset(SECTIONS)
+EVERY: Final = frozenset(title.lower() for title in TITLES)
+"""Sections of INFO everything."""
 DEFAULT: Final = EVERY - {"commandstats", "latencystats", "host", "health"}
 """Sections of INFO without arguments."""
 _GROUPS: Final = {

@@ -1,0 +1,81 @@
+"""Health checks of queues: warn if a queue is stuck, or if the backlogs are about to fill the memory.
+
+Both are problems of the application. So they are warnings, which fail no probe and stop no rolling restart.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import count
+from typing import Final
+
+import msgspec
+
+from ironkv.admin.diagnosis.findings import Finding, fine, warning
+from ironkv.admin.diagnosis.health_checks import HealthChecks
+from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
+from ironkv.modules.queues.state.table import JobQueue, duration
+from ironkv.system.units import size
+
+STUCK: Final = "stuck queue"
+FILLING: Final = "filling queue"
+"""Subjects of the findings. The alert rules IronKVQueueStuck and IronKVQueueFilling select them."""
+FULL_WITHIN_S: Final = 4 * 3600
+SHOWS_BUSY_WORKERS: Final = ("RQ", "Dramatiq", "BullMQ", "Sidekiq")
+
+
+def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    leader = leader_of(nodes)
+    if leader is None or "queues_count" not in leader.info:
+        return
+    problems = [*_stuck(leader), *_filling(leader)]
+    yield from problems or [fine("job queues", f"{_totals(leader.info)}, and none is stuck")]
+
+
+def _stuck(leader: NodeStatus) -> Iterator[Finding]:
+    for number in count():
+        if (text := leader.info.get(f"queues_stuck{number}")) is None:
+            if (more := leader.number("queues_stuck") - number) > 0:
+                yield warning(STUCK, f"{_counted(more, 'more queue')} stuck, too: `ironkv queues` lists all")
+            return
+        queue = msgspec.json.decode(text, type=JobQueue)
+        jobs = "jobs" if queue.waiting is None else _counted(queue.waiting, "job")
+        advice = "Start or restart its workers"
+        if queue.kind not in SHOWS_BUSY_WORKERS:
+            advice += ", unless all of them are busy with long jobs"
+        yield warning(
+            STUCK,
+            f"the queue {queue.title} has {jobs}, and no worker has taken one for {queue.unmoved}. {advice}",
+        )
+
+
+def _filling(leader: NodeStatus) -> Iterator[Finding]:
+    growth = leader.number("queues_growth_bytes_per_s")
+    limit = leader.number("maxmemory")
+    if growth <= 0 or limit <= 0:
+        return
+    left_s = max(limit - leader.number("used_memory"), 0) // growth
+    if left_s < FULL_WITHIN_S:
+        yield warning(
+            FILLING,
+            f"the backlog of jobs grows by {size(growth * 3600)} an hour, most of all in the queue "
+            f"{leader.info['queues_fastest']}, and reaches maxmemory in about {duration(left_s)}. Add "
+            "workers, queue fewer jobs, or raise maxmemory",
+        )
+
+
+def note(info: Mapping[str, str]) -> str:
+    """Return the line for `ironkv status`."""
+    return f"{_totals(info)}: `ironkv queues` shows them" if "queues_count" in info else ""
+
+
+def _totals(info: Mapping[str, str]) -> str:
+    queues = _counted(int(info["queues_count"]), "queue")
+    return f"{queues} with {_counted(int(info['queues_waiting']), 'waiting job')}"
+
+
+def _counted(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
+CHECKS: Final = HealthChecks(of_loaded_nodes=[judge], notes=[note])

@@ -1,0 +1,70 @@
+"""`ironkv queues`: shows the job queues of a running cluster."""
+
+from __future__ import annotations
+
+import argparse
+
+import msgspec
+from rich.text import Text
+
+from ironkv import exit_status
+from ironkv.admin.diagnosis.findings import Level, texts_at
+from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
+from ironkv.cli import arguments, output
+from ironkv.cli.online.connection_options import access_from, add_options
+from ironkv.cli.online.shard_queries import read_cluster
+from ironkv.modules.queues import checks
+from ironkv.modules.queues.cli.columns import document, table_of
+from ironkv.modules.queues.state.table import QueueTable, urgency
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = (
+        "The queues of Celery, RQ, Dramatiq, BullMQ and Sidekiq are found by their keys, and so are consumer "
+        "groups. Other lists and sorted sets appear once workers have waited for them. A dash stands for a "
+        "figure that the library does not store. The exit status is 0 even if a queue is stuck, and 1 if a "
+        "shard cannot be asked."
+    )
+    arguments.add_json(parser)
+    add_options(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    """Show the queues of all shards, and return the exit status."""
+    cluster = read_cluster(access_from(options), "queues")
+    queues = []
+    warnings = []
+    problems = []
+    is_complete = True
+    for shard, nodes in cluster.by_shard.items():
+        leader = leader_of(nodes)
+        if leader is None or "queue_table" not in leader.info:
+            why = "there is no leader" if leader is None else _why_no_table(leader)
+            problems.append(f"the queues{f' of {shard}' * bool(shard)} are not known: {why}")
+            continue
+        table = msgspec.json.decode(leader.info["queue_table"], type=QueueTable)
+        is_complete &= table.is_complete
+        queues += [(each, shard) for each in table.rows]
+        warnings += texts_at(Level.WARNING, (each._replace(shard=shard) for each in checks.judge(nodes)))
+    queues.sort(key=lambda each: urgency(each[0]))
+    rows = [{"shard": shard, **document(each), "remark": each.remark} for each, shard in queues]
+    if options.json:
+        output.as_json(
+            {"queues": rows, "is_complete": is_complete, "warnings": warnings, "problems": problems}
+        )
+    else:
+        if rows:
+            output.report(table_of("", rows))
+        elif is_complete and not problems:
+            output.line("no queues were found. A new queue appears within a minute")
+        if not is_complete:
+            output.line("i the search for queues is still running, so some may be missing")
+        for each in warnings:
+            output.out.print(Text(f"! {each}", "yellow"), soft_wrap=True)
+        for each in problems:
+            output.out.print(Text(f"✗ {each}", "bold red"), soft_wrap=True)
+    return exit_status.FAILED if problems else 0
+
+
+def _why_no_table(leader: NodeStatus) -> str:
+    return f"the leader {leader.id} has only just started, or runs a version that does not show queues"

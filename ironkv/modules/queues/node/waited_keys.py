@@ -1,0 +1,83 @@
+"""Recognizes a list or a sorted set as a queue because workers keep waiting for it, as those of Huey do.
+
+Clients also block on replies and locks. These keys come and go by the thousand, so a key only counts if
+clients have waited for it for a while, and if its name neither has an id nor resembles that of many others.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from ironkv.features.blocking.blocking import Blocking
+from ironkv.features.blocking.waiter import Waiter
+from ironkv.features.blocking.waiter_queue import Interest
+from ironkv.modules.queues.state.libraries import ONE_OFF
+from ironkv.modules.queues.state.search import NAME_MAX, queues_of
+from ironkv.modules.queues.state.view import Place
+
+WAITED_MS: Final = 30_000
+"""Time for which every sample must find a blocked client."""
+ALIKE_MAX: Final = 16
+"""Maximum keys whose names differ only in their numbers, such as `jobs:1` to `jobs:16`."""
+KEYS_MAX: Final = 20_000
+"""Maximum keys with blocked clients that one round examines."""
+_NO_QUEUE: Final = re.compile(rb"\x06\x16|\d{6}|(?<![a-z])(?:lock|reply|signal)(?![a-z])", re.IGNORECASE)
+_NUMBER: Final = re.compile(rb"[0-9a-f]*[0-9][0-9a-f]*", re.IGNORECASE)
+
+
+class WaitedKeys:
+    """The keys on which clients of this node are blocked."""
+
+    def __init__(self, blocking: Blocking) -> None:
+        self._blocking = blocking
+        self._since_ms: dict[Place, int] = {}
+
+    def count(self, database: int, key: bytes, group: bytes | None) -> int:
+        """Return the number of clients that wait to take a job from a key."""
+        queues = self._blocking.queues.get((database, key))
+        if queues is None:
+            return 0
+        if group is not None:
+            readers = queues.get(Interest(b"stream", group))
+            return 0 if readers is None else len(readers.waiters)
+        return sum(len(each.waiters) for each in islice(queues.values(), 2))
+
+    def search(self, now_ms: int) -> Iterator[Place | None]:
+        """Yield the queues that blocked clients reveal, and None between steps."""
+        since_ms: dict[Place, int] = {}
+        alike: Counter[bytes] = Counter()
+        for index, key in [*islice(self._blocking.queues, KEYS_MAX)]:
+            yield None
+            queues = self._blocking.queues.get((index, key))
+            if not queues or len(key) > NAME_MAX:
+                continue
+            if key.endswith(b":marker"):  # BullMQ's workers wait there, and not for the list of jobs
+                database = self._blocking.keyspace.database(index)
+                yield from queues_of(database, key.removesuffix(b"marker") + b"meta")
+                continue
+            waiter = next(iter(queues.values())).waiters[0]
+            if waiter.type_name != b"stream" and not (ONE_OFF.search(key) or _NO_QUEUE.search(key)):
+                kind = "list" if waiter.type_name == b"list" else "sorted set"
+                place = Place(kind, index, key, detail=_end_of(waiter))
+                since_ms[place] = self._since_ms.get(place, now_ms)
+                alike[_NUMBER.sub(b"#", key)] += 1
+        self._since_ms = since_ms
+        for place, first_ms in since_ms.items():
+            is_queue = now_ms - first_ms >= WAITED_MS and alike[_NUMBER.sub(b"#", place.name)] <= ALIKE_MAX
+            yield place if is_queue else None
+
+
+def _end_of(waiter: Waiter) -> bytes:
+    """Return the end from which a blocked command takes its element."""
+    name = waiter.command.wire_name.lower()
+    if name.endswith(b"mpop"):  # BLMPOP timeout numkeys key … LEFT
+        return waiter.args[3 + len(waiter.keys)].lower()
+    if name.endswith(b"move"):  # BLMOVE source destination LEFT …
+        return waiter.args[3].lower()
+    if waiter.type_name == b"zset":  # BZPOPMIN
+        return name[-3:]
+    return b"left" if name.startswith(b"bl") else b"right"

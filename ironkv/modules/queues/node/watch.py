@@ -1,0 +1,208 @@
+"""Keeps the table of queues: the leader samples them, and sends the result to its followers.
+
+Two jobs share a small budget of CPU time. A *search* goes through all keys for new queues, and a *round*
+samples each known queue once. Both are generators, which are resumed for a few milliseconds at a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from ironkv.features.blocking.blocking import Blocking
+from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
+from ironkv.modules.queues.node.waited_keys import WaitedKeys
+from ironkv.modules.queues.state.search import search
+from ironkv.modules.queues.state.table import urgency
+from ironkv.modules.queues.state.tracking import TrackedQueue, track
+from ironkv.modules.queues.state.view import QUEUES_MAX, Place, View
+from ironkv.replication.peers.channel import PeerMessage
+from ironkv.server.feature import Feature
+from ironkv.server.server import Server
+from ironkv.system import clock
+
+ROUND_MS: Final = 5_000
+SEARCH_MS: Final = 15_000
+"""Minimum times between the starts of two rounds, and of two searches. The budget may stretch both."""
+CPU_SHARE: Final = 0.008
+STEP_NS: Final = 1_500_000
+"""Time after which the work pauses at the next opportunity."""
+CURRENT_MS: Final = 120_000
+"""Age above which a table is not shown."""
+UNUSED_MS: Final = 3_600_000
+"""Time after which an empty queue is dropped if neither its library's keys nor a worker have revealed it."""
+WAITED_UNUSED_MS: Final = 86_400_000
+"""The same for a queue without a library, which cannot be found again while its workers are dead."""
+WAITED_MAX: Final = 200
+"""Maximum queues without a library."""
+GROUPS_MAX: Final = 1_000
+"""Maximum consumer groups, so that these cannot take the place of the libraries' queues."""
+_WAITED_KINDS: Final = ("list", "sorted set")
+
+
+class SampledQueues(msgspec.Struct):
+    """The result of a round."""
+
+    sampled_ms: int
+    is_complete: bool
+    queues: list[TrackedQueue]
+    """The most urgent first."""
+    waiting: int = 0
+    stuck: int = 0
+    growth_bytes_per_s: int = 0
+    fastest: str = ""
+    """Title of the queue whose memory grows fastest."""
+
+
+_unpack_sampled: Final = unpacker_of(SampledQueues)
+
+
+class ToldQueues(PeerMessage, tag=115):
+    """The leader's `SampledQueues`, in MessagePack."""
+
+    packed: bytes
+
+
+class _PacedJob:
+    """A generator that is started again at intervals."""
+
+    def __init__(self, steps: Callable[[], Iterator[None]], interval_ms: int) -> None:
+        self._steps = steps
+        self._interval_ms = interval_ms
+        self._running: Iterator[None] | None = None
+        self._due_ms = 0.0
+
+    def run_until(self, until_ns: int) -> None:
+        if self._running is None:
+            if clock.boot_ms() < self._due_ms:
+                return
+            self._due_ms = clock.boot_ms() + self._interval_ms
+            self._running = self._steps()
+        for _ in self._running:
+            if clock.stopwatch_ns() >= until_ns:
+                return
+        self._running = None
+
+    def reset(self) -> None:
+        self._running = None
+        self._due_ms = 0.0
+
+
+class QueueWatch(Feature):
+    """The queues of this shard."""
+
+    def __init__(self, server: Server, blocking: Blocking) -> None:
+        super().__init__(server)
+        self._waited = WaitedKeys(blocking)
+        self._sampled = SampledQueues(0, False, [])
+        self._received_ms: float | None = None
+        """Monotonic time at which `_sampled` was made or has arrived."""
+        self._found: dict[Place, None] = {}
+        """Queues that the search has found since the start of the last round."""
+        self._has_searched = False
+        self._search = _PacedJob(self._search_steps, SEARCH_MS)
+        self._round = _PacedJob(self._round_steps, ROUND_MS)
+        self._credit_ns = float(STEP_NS)
+        self._turns = 0
+        self.group.channel.on(ToldQueues, self._on_message)
+        self.group.cron.every(0, self._work)
+
+    @property
+    def current(self) -> SampledQueues | None:
+        """The newest result, unless it is outdated."""
+        if self._received_ms is None or clock.boot_ms() - self._received_ms > CURRENT_MS:
+            return None
+        return self._sampled
+
+    def _work(self) -> None:
+        if not (self.group.leading and self.group.is_serving):
+            self._search.reset()
+            self._round.reset()
+            return
+        self._credit_ns = min(self._credit_ns + self.group.cron.elapsed_s * 1e9 * CPU_SHARE, STEP_NS)
+        if self._credit_ns < STEP_NS:
+            return
+        began_ns = clock.stopwatch_ns()
+        began_cpu_s = clock.cpu_s()
+        # If both jobs have work, the search gets three turns of four, so that it still ends within a minute.
+        self._turns += 1
+        for job in (self._search, self._round) if self._turns % 4 else (self._round, self._search):
+            if clock.stopwatch_ns() < began_ns + STEP_NS:
+                job.run_until(began_ns + STEP_NS)
+        self._credit_ns -= (clock.cpu_s() - began_cpu_s) * 1e9
+
+    def _search_steps(self) -> Iterator[None]:
+        groups = 0
+        for place in search(self.keyspace):
+            if place is not None and len(self._found) < 2 * QUEUES_MAX:
+                groups += place.kind == "stream"
+                if place.kind != "stream" or groups <= GROUPS_MAX:
+                    self._found[place] = None
+            yield
+        self._has_searched = True
+
+    def _round_steps(self) -> Iterator[None]:
+        is_complete = self._has_searched or self._sampled.is_complete
+        found = self._found
+        self._found = {}
+        for place in self._waited.search(self.group.leader_time_ms()):
+            if place is not None:
+                found[place] = None
+            yield
+        known = {each.place: each for each in self._sampled.queues}
+        result = SampledQueues(0, is_complete, [])
+        views: dict[int, View] = {}
+        taken: set[tuple[int, bytes]] = set()
+        """Keys of the queues so far. The libraries come first, so that their lists do not appear twice."""
+        waited = fastest = 0
+        for place in sorted({**known, **found}, key=lambda each: each.kind in _WAITED_KINDS):
+            yield
+            is_waited = place.kind in _WAITED_KINDS
+            if is_waited and ((place.db, place.name) in taken or waited >= WAITED_MAX):
+                continue
+            if place.db not in views:
+                views[place.db] = View(self.keyspace.database(place.db), 0, self._waited.count)
+            view = views[place.db]
+            view.now_ms = self.group.leader_time_ms()
+            before = known.get(place)
+            if (queue := track(view, place, before)) is None:
+                continue
+            row = queue.row
+            is_used = place in found or row.waiting or row.idle
+            queue.used_ms = view.now_ms if before is None or is_used else before.used_ms
+            if view.now_ms - queue.used_ms > (WAITED_UNUSED_MS if is_waited else UNUSED_MS):
+                continue
+            waited += is_waited
+            taken.add((place.db, row.key))
+            taken.add((place.db, place.prefix + place.name))
+            result.queues.append(queue)
+            result.waiting += row.waiting or 0
+            result.stuck += row.state == "stuck"
+            growth = queue.growth_bytes_per_s()
+            result.growth_bytes_per_s += growth
+            if growth > fastest:
+                fastest = growth
+                result.fastest = row.title
+        yield
+        result.queues.sort(key=lambda each: urgency(each.row))
+        del result.queues[QUEUES_MAX:]
+        result.sampled_ms = self.group.leader_time_ms()
+        self._adopt(result)
+        if not (known or result.queues):  # a cluster without queues sends no messages
+            return
+        yield
+        message = ToldQueues(pack_fast(result))
+        for peer in self.group.reachable():
+            self.group.channel.send(peer, message)
+
+    def _on_message(self, peer: str, told: ToldQueues) -> None:
+        if peer == self.group.leader():
+            with suppress(ValueError, Mismatch):  # of a later version, and not worth Raft's connection
+                self._adopt(_unpack_sampled(told.packed))
+
+    def _adopt(self, sampled: SampledQueues) -> None:
+        self._sampled = sampled
+        self._received_ms = clock.boot_ms()

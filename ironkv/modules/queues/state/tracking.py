@@ -1,0 +1,123 @@
+"""Follows one queue from sample to sample, and derives its ages, its state and its growth.
+
+If the next job is still the one of the last sample, no job was taken in between. Any doubt counts as
+movement, so a queue that works is never reported as stuck.
+"""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from typing import Final
+
+from msgspec import Struct
+
+from ironkv.modules.queues.state.libraries import LIBRARIES
+from ironkv.modules.queues.state.table import STUCK_S, JobQueue
+from ironkv.modules.queues.state.view import OnOtherShard, Place, Sample, View
+from ironkv.resp.quoting import quoted
+
+HISTORY_POINTS: Final = 30
+POINT_MS: Final = 60_000
+GROWTH_POINTS: Final = 5
+"""Minutes in each of the two periods in which a backlog must have grown. One burst of jobs is no trend."""
+
+
+class TrackedQueue(Struct, array_like=True, gc=False):
+    """A queue with all that a new leader needs to go on. Times are in milliseconds of the cluster's clock."""
+
+    place: Place
+    row: JobQueue
+    heads: tuple[int, ...] | None
+    last_taken: int
+    moved_ms: int
+    """Time of the first sample since which jobs have waited, and none was taken."""
+    attended_ms: int
+    """Like `moved_ms`, but a pause or a busy worker also resets it."""
+    sampled_ms: int
+    history: list[int | None]
+    """Backlog at the last sample of each minute, oldest first."""
+    job_bytes: int
+    used_ms: int = 0
+    """Last time at which the queue was found, or had a job or a blocked worker."""
+
+    def growth_bytes_per_s(self) -> int:
+        """Return the lower of the backlog's growth rates in the last two periods, or 0."""
+        points = self.history[-2 - 2 * GROWTH_POINTS : -1 : GROWTH_POINTS]  # this minute is not over yet
+        if len(self.history) < 2 + 2 * GROWTH_POINTS or None in points:
+            return 0
+        jobs = min((later or 0) - (earlier or 0) for earlier, later in pairwise(points))
+        if (self.row.waiting or 0) < (points[1] or 0):  # the backlog has just been worked off or purged
+            return 0
+        return max(jobs, 0) * self.job_bytes * 1000 // (GROWTH_POINTS * POINT_MS)
+
+
+def track(view: View, place: Place, before: TrackedQueue | None) -> TrackedQueue | None:
+    """Sample a queue. Return None if it no longer exists, or if not all of its keys are on this shard."""
+    library = LIBRARIES.get(place.kind)  # the last leader may have been of a newer version
+    try:
+        sample = None if library is None else library.sample(view, place)
+    except OnOtherShard:
+        sample = None
+    if sample is None:
+        return None
+    now_ms = view.now_ms
+    row = JobQueue(
+        _name_of(place) if before is None else before.row.name, place.db, place.kind, sample.key,
+        sample.next_end, sample.waiting, sample.running, sample.delayed, sample.failed, sample.workers,
+        sample.idle,
+    )  # fmt: skip
+    new = TrackedQueue(
+        place, row, sample.heads, sample.last_taken, now_ms, now_ms, now_ms, [sample.waiting],
+        sample.job_bytes,
+    )  # fmt: skip
+    row.unmoved_is_minimum = before is None
+    if before is not None:
+        new.last_taken = sample.last_taken or before.last_taken
+        new.history = _extended(before, now_ms, sample.waiting)
+        if _is_unmoved(before, sample):
+            new.moved_ms = min(before.moved_ms, now_ms)
+            row.unmoved_is_minimum = before.row.unmoved_is_minimum
+            if not (sample.is_paused or sample.is_busy):
+                new.attended_ms = min(before.attended_ms, now_ms)
+    if sample.heads is not None and any(sample.heads):
+        row.unmoved_s = (now_ms - new.moved_ms) // 1000
+    else:
+        row.unmoved_is_minimum = False
+    if sample.queued_ms is not None and 0 < sample.queued_ms < now_ms + 1000:  # by the application's clock
+        row.oldest_s = max(int(now_ms - sample.queued_ms) // 1000, 0)
+    elif row.unmoved_s:
+        row.oldest_s = row.unmoved_s
+        row.oldest_is_minimum = True
+    if sample.is_paused:
+        row.state = "paused"
+    elif now_ms - new.attended_ms >= STUCK_S * 1000:
+        row.state = "stuck"
+    elif sample.is_busy and row.unmoved_s:
+        row.state = "busy"
+    return new
+
+
+def _is_unmoved(before: TrackedQueue, sample: Sample) -> bool:
+    """Return whether jobs were waiting at the last sample, and none has been taken since."""
+    if before.heads is None or sample.heads is None or not any(before.heads):
+        return False
+    # A stream's backlog also shrinks when unread entries are trimmed, which is no progress.
+    has_shrunk = sample.next_end != "stream" and (sample.waiting or 0) < (before.row.waiting or 0)
+    if has_shrunk or sample.last_taken not in (0, before.last_taken):
+        return False
+    return all(old in (0, new) for old, new in zip(before.heads, sample.heads, strict=False))
+
+
+def _extended(before: TrackedQueue, now_ms: int, waiting: int | None) -> list[int | None]:
+    minutes = min(now_ms // POINT_MS - before.sampled_ms // POINT_MS, HISTORY_POINTS)
+    if minutes <= 0:
+        return [*before.history[:-1], waiting]
+    return [*before.history, *[None] * (minutes - 1), waiting][-HISTORY_POINTS:]
+
+
+def _name_of(place: Place) -> str:
+    """Return a name in printable ASCII. It includes an unusual prefix, which tells applications apart."""
+    name = place.name if place.prefix == LIBRARIES[place.kind].usual_prefix else place.prefix + place.name
+    if place.kind == "stream":
+        name += b" (%b)" % place.detail[:200]
+    return quoted(name)[1:-1]

@@ -1,0 +1,253 @@
+"""The table of queues on virtual nodes: ages, states, failovers, shards, and keys that are no queues."""
+
+import pytest
+
+from ironkv.modules.queues.node import watch
+from ironkv.modules.queues.state import search
+from ironkv.state.slots import slot_of
+from tests.modules.queues.watching import MINUTE, SECOND, declare_celery, fields, table, warnings
+from tests.modules.shards.node.conftest import first, second, shards
+
+__all__ = ["first", "second", "shards"]
+
+
+@pytest.fixture
+def single(make_cluster):
+    made = make_cluster(1).boot()
+    made.elect()
+    return made
+
+
+@pytest.fixture
+def client(single):
+    return single.leader().client()
+
+
+def test_a_queue_without_workers_is_stuck_after_five_minutes_until_a_job_is_taken(single, client):
+    node = single.leader()
+    declare_celery(client)
+    single.advance(25 * SECOND)
+    assert table(node)["celery"]["waiting"] == 0
+    for number in range(5):
+        assert not warnings(node)
+        client.ask(f"LPUSH celery job{number}")
+        single.advance(MINUTE)
+    single.advance(15 * SECOND)
+    row = table(node)["celery"]
+    assert (row["state"], row["waiting"], row["running"], row["idle"]) == ("stuck", 5, None, 0)
+    ((subject, text),) = warnings(node)
+    assert subject == "stuck queue"
+    assert text.startswith("the queue celery has 5 jobs, and no worker has taken one for 5 min.")
+    client.ask("RPOP celery", "LPUSH celery another")
+    single.advance(6 * SECOND)
+    assert not warnings(node)
+
+
+def test_sampling_adds_nothing_to_the_log_or_the_statistics(single, client):
+    node = single.leader()
+    declare_celery(client)
+    client.ask("LPUSH celery a b c")
+    single.advance(SECOND)
+    counters = node.keyspace.counters
+    before = node.group.machine.applied, counters.hits, counters.misses
+    single.advance(30 * SECOND)
+    assert table(node)["celery"]["waiting"] == 3
+    assert (node.group.machine.applied, counters.hits, counters.misses) == before
+    assert "queue_table" not in fields(node, "everything")
+
+
+def test_queues_that_move_pause_or_have_a_busy_worker_are_not_stuck(single, client):
+    node = single.leader()
+    for name in ("long", "urgent"):
+        declare_celery(client, name)
+    client.ask("LPUSH long " + " ".join(f"job{number}" for number in range(500)), "LPUSH urgent starved")
+    for name in ("paused", "busy", "killed", "delayed"):
+        client.ask(f"HSET bull:{name}:meta version bullmq:6.0.0")
+    client.ask("HSET bull:paused:meta paused 1", "LPUSH bull:paused:wait 1", "ZADD bull:delayed:delayed 9 1")
+    for name in ("busy", "killed"):
+        client.ask(
+            f"LPUSH bull:{name}:wait 2", f"LPUSH bull:{name}:active 1", f"SET bull:{name}:1:lock a EX 30"
+        )
+    for number in range(20):
+        client.ask("RPOP long", f"LPUSH long more{number}", "SET bull:busy:1:lock a EX 30")
+        # Celery's workers take only urgent jobs, whose list is empty at every sample.
+        client.call(b"HSET", b"unacked", b"tag%d" % number, b'[{"body": ""}, "", "urgent"]')
+        client.ask(f"ZADD unacked_index {number} tag{number}")
+        single.advance(20 * SECOND)
+    assert {name: row["state"] for name, row in table(node).items()} == {
+        "long": "ok", "urgent": "ok", "paused": "paused", "busy": "busy", "killed": "stuck", "delayed": "ok",
+    }  # fmt: skip
+    client.ask("HDEL bull:paused:meta paused")
+    single.advance(20 * SECOND)
+    assert table(node)["paused"]["state"] == "ok", "its workers get five minutes, too"
+
+
+def test_ages_survive_a_failover_and_are_lower_bounds_after_a_restart_of_all_nodes(cluster):
+    client = cluster.leader().client()
+    declare_celery(client)
+    cluster.advance(25 * SECOND)
+    client.ask("LPUSH celery job")
+    cluster.advance(40 * SECOND)
+    for node in cluster.followers():  # as in a rolling restart
+        cluster.crash(node.id)
+        cluster.boot(node.id).advance(6 * SECOND)
+    cluster.crash(cluster.leader().id)
+    cluster.elect()
+    cluster.advance(6 * SECOND)
+    row = table(cluster.leader())["celery"]
+    assert (row["unmoved_s"] >= 50, row["unmoved_is_minimum"]) == (True, False)
+    for name in [*cluster.nodes]:
+        cluster.crash(name)
+    cluster.boot().elect()
+    cluster.advance(20 * SECOND)
+    row = table(cluster.leader())["celery"]
+    assert (row["waiting"], row["unmoved_s"] < 25, row["unmoved_is_minimum"]) == (1, True, True)
+
+
+@pytest.mark.parametrize(
+    ("command", "end"),
+    [
+        ("BRPOP huey.redis.app 0", "right"),
+        ("BLPOP other huey.redis.app 0", "left"),
+        ("BLMOVE huey.redis.app taken RIGHT LEFT 0", "right"),
+        ("BLMPOP 0 2 other huey.redis.app left COUNT 2", "left"),
+        ("BZPOPMIN huey.redis.app 0", "min"),
+        ("BZMPOP 0 1 huey.redis.app MAX", "max"),
+    ],
+)
+def test_a_key_for_which_a_worker_waits_is_a_queue_even_after_that_worker_has_died(
+    single, client, command, end
+):
+    worker = single.leader().client().send(command)
+    single.advance(45 * SECOND)
+    assert table(single.leader())["huey.redis.app"]["idle"] == 1
+    worker.vanish()
+    single.advance(SECOND)
+    client.ask("ZADD huey.redis.app 1 a 2 b" if end in ("min", "max") else "LPUSH huey.redis.app a b")
+    single.advance(20 * SECOND)
+    row = table(single.leader())["huey.redis.app"]
+    assert (row["next_end"], row["waiting"], row["idle"], row["unmoved_s"] >= 10) == (end, 2, 0, True)
+
+
+def test_replies_and_locks_do_not_crowd_out_a_queue(single, client):
+    node = single.leader()
+    crowd = [f"answer:{number}" for number in range(300)]
+    crowd += "lock-signal:orders", "4f2a61c0-77aa-4c5e-9d0b-2f6f1f0a9c11.reply.celery.pidbox"
+    declare_celery(client)
+    node.client().send(f"BLPOP {' '.join(crowd)} 0")
+    node.client().send("BRPOP jobs celery 0")
+    single.advance(25 * SECOND)
+    node.client().send("BLPOP result 20")
+    single.advance(25 * SECOND)
+    assert [(name, row["kind"]) for name, row in table(node).items()] == [
+        ("celery", "Celery"),
+        ("jobs", "list"),
+    ]
+
+
+def test_jobs_that_look_alike_never_count_as_unmoved(single, client):
+    worker = single.leader().client().send("BLPOP pings 0")
+    single.advance(45 * SECOND)
+    worker.vanish()
+    client.ask("RPUSH pings ping ping ping ping")
+    for _ in range(4):
+        client.ask("LPOP pings", "RPUSH pings ping")
+        single.advance(5 * SECOND)
+    assert table(single.leader())["pings"]["unmoved_s"] is None
+
+
+def test_each_consumer_group_is_a_queue_in_any_database(single, client):
+    client.ask("SELECT 3", *(f"XADD payments {number}-0 a b" for number in range(1, 6)), "XADD log * a b")
+    client.ask("XGROUP CREATE payments fast 0", "XGROUP CREATE payments slow 0", "XDEL payments 4-0")
+    client.ask("XREADGROUP GROUP fast c STREAMS payments >", "XACK payments fast 1-0")
+    client.send("XREADGROUP GROUP fast c BLOCK 0 STREAMS payments >")
+    single.advance(25 * SECOND)
+    shown = {
+        name: (row["db"], row["waiting"], row["running"], row["idle"])
+        for name, row in table(single.leader()).items()
+    }
+    assert shown == {"payments (slow)": (3, 4, 0, 0), "payments (fast)": (3, 0, 3, 1)}
+
+
+def test_a_backlog_that_keeps_growing_is_filling_but_one_burst_is_not(single, client):
+    node = single.leader()
+    client.ask("CONFIG SET maxmemory 8mb")
+    for name in ("burst", "steady"):
+        declare_celery(client, name)
+
+    def push(name, minute, count):
+        client.call(b"LPUSH", name, *(b"%d %d" % (minute, number) + b"x" * 1000 for number in range(count)))
+        client.call(b"RPOP", name)
+
+    for minute in range(13):
+        assert minute > 10 or not warnings(node)
+        push(b"burst", minute, 2000 if minute == 4 else 1)
+        push(b"steady", minute, 101)
+        single.advance(MINUTE)
+    ((subject, text),) = warnings(node)
+    assert subject == "filling queue"
+    assert "most of all in the queue steady" in text
+    assert 1_600 < int(fields(node, "health")["queues_growth_bytes_per_s"]) < 1_900  # 100 jobs a minute
+    client.ask("CONFIG SET maxmemory 1gb")
+    assert not warnings(node)
+
+
+LOOK_ALIKES = (
+    "SADD resque:queues mail", "RPUSH resque:queue:mail {}", "SADD queues a", "HSET user:1:meta version 3",
+    "HSET chat:room.msgs 1 hello", "SET _kombu.binding.a b", "SADD _kombu.binding.b c", "SET rq:queues a",
+    "LPUSH user:2:meta a", "ZADD other:queues 1 a", "XADD log * a b",
+)  # fmt: skip
+STRANGE_CONTENT = (
+    "SADD {rq}:queues {rq}:queue:a", "RPUSH {rq}:queue:a 1", "HSET {rq}:job:1 enqueued_at 99999-99Z",
+    "SET {rq}:wip:a x", "SADD {rq}:workers:a w x", "HSET w last_heartbeat \\xffZ", "SET x y",
+    "HSET bull:b:meta opts.maxLenEvents 1", "LPUSH bull:b:wait 0:0 1", "HSET bull:b:1 timestamp nan",
+    "SADD bull:b:prioritized 1", "SADD s:queues c", "SADD s:processes p", "HSET s:p info [[[",
+    "SADD t:queues d", "SADD t:processes p", "SET t:queue:d x", "SET t:paused x",
+)  # fmt: skip
+
+
+def test_other_keys_are_no_queues_and_strange_content_gives_dashes(single, client):
+    client.ask(*LOOK_ALIKES)
+    single.advance(25 * SECOND)
+    assert table(single.leader()) == {}
+    client.ask(*STRANGE_CONTENT)
+    single.advance(22 * SECOND)
+    rows = table(single.leader())
+    assert {name: row["waiting"] for name, row in rows.items()} == {"{rq}:a": 1, "b": 1, "s:c": 0, "t:d": 0}
+    assert rows["s:c"]["workers"] is None
+    assert all(row["oldest_s"] is None or row["oldest_is_minimum"] for row in rows.values())
+
+
+def test_a_removed_queue_disappears(single, client, monkeypatch):
+    monkeypatch.setattr(watch, "UNUSED_MS", 30 * SECOND)
+    declare_celery(client)
+    client.ask("HSET bull:a:meta opts.maxLenEvents 1")
+    single.advance(MINUTE)
+    assert len(table(single.leader())) == 2
+    client.ask("FLUSHALL")
+    single.advance(40 * SECOND)
+    assert table(single.leader()) == {}
+
+
+def test_the_search_of_a_large_slot_misses_no_queue_while_keys_are_deleted(single, client, monkeypatch):
+    monkeypatch.setattr(search, "STEP_KEYS", 8)
+    for number in range(100):
+        client.ask(f"SET {{bull}}:job{number} a", f"HSET {{bull}}:q{number}:meta opts.maxLenEvents 1")
+    found = set()
+    for place in filter(None, search.search(single.leader().keyspace)):
+        client.ask(f"DEL {{bull}}:job{len(found)}")
+        found.add(place.name)
+    assert len(found) == 100
+
+
+def test_a_queue_moves_with_its_slot_and_one_that_spans_shards_is_left_out(shards, first, second):
+    first.ask("HSET bull:{a}:meta opts.maxLenEvents 1", "LPUSH bull:{a}:wait 1 2")
+    first.ask("HSET bull:b:meta opts.maxLenEvents 1", "LPUSH bull:b:wait 1")
+    shards.advance(22 * SECOND)
+    assert set(table(first.leader())) == {"{a}", "b"}
+    for key in (b"a", b"bull:b:wait"):
+        shards.move(str(slot_of(key)), second)
+        shards.wait_for_moves()
+    shards.advance(22 * SECOND)
+    assert table(first.leader()) == {}
+    assert {name: row["waiting"] for name, row in table(second.leader()).items()} == {"{a}": 2}
