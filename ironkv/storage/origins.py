@@ -13,7 +13,7 @@ If a node later loses its Raft log and starts empty, the file no longer describe
 has the directory's *incarnation*, a random ID that changes with such a loss, and is ignored once the
 incarnation differs.
 
-A restore also writes a random id into the file, by which the nodes know that they have to apply the users of
+A restore also writes an id into the file, by which the nodes know that they have to apply the users of
 their settings (`features.acl.edited_users`).
 """
 

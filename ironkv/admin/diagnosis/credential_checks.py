@@ -120,8 +120,7 @@ def _unstored_users(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             yield warning(
                 "users",
                 f"{node.id}: the restored cluster has not adopted the users of the settings, and refuses "
-                "changes of users. Start all nodes with the same users, and without "
-                "cluster.hold_feature_level",
+                "changes of users. Start all nodes with the same users and requirepass",
             )
         elif "users_not_adopted" in node.info:
             yield warning(

@@ -3,10 +3,12 @@
 The cluster remembers the users that it last took from the settings (`Tables.settings_users`). A node whose
 settings have others sends them to the leader, as a *vote*. With a majority of equal votes, the leader works
 out the changes (`user_edits`) and logs them. So an edit takes effect during a rolling restart, whichever node
-leads, and one node with old settings undoes nothing.
+leads, and one node with old settings undoes nothing. That also holds if that node is the only voter left, as
+after `ironkv recover`, because the cluster remembers which settings it has left behind.
 
 A restore is adopted in the same way. Until then, each node already checks its clients against its own
-settings (`Accounts.defined`), so that a password of the backup does not work even for a moment.
+settings (`Accounts.defined`), so that a password of the backup does not work even for a moment. Below the
+level `EDITED_USERS`, only a restore is adopted, and its changes are logged as ordinary ACL commands.
 """
 
 from __future__ import annotations
@@ -27,17 +29,24 @@ from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 from ironkv.server.states import Gate, Verdict
-from ironkv.state.commands.acl.user_edits import adopt, is_adopted
+from ironkv.state.commands.acl.user_edits import (
+    adopt,
+    is_adopted,
+    is_outvoted,
+    restore_changes_users,
+    with_outvoted,
+    would_open,
+)
 from ironkv.state.commands.acl.users import Accounts
-from ironkv.state.commands.scripting.effects import SETTINGS_USERS
+from ironkv.state.commands.scripting.effects import SETTINGS_USERS, as_redis_commands
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.machine.items import Effects
-from ironkv.state.tables.feature_level import EDITED_USERS
+from ironkv.state.tables.feature_level import EDITED_USERS, OLDEST_PEER
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.settings_users import SettingsUsers
 from ironkv.state.tables.table import Table
-from ironkv.state.tables.users import User
+from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
 
 log = logging.getLogger(__name__)
 
@@ -49,7 +58,7 @@ PATIENCE_S: Final = 5.0
 NAMES_SHOWN: Final = 10
 RESTORE_PENDING: Final = (
     "TRYAGAIN the restored cluster has not adopted the users of its settings yet. Start all nodes with the "
-    "same users and requirepass, and without cluster.hold_feature_level"
+    "same users and requirepass"
 )
 
 
@@ -120,10 +129,12 @@ class EditedUsers(Feature, Observer):
         """Return whether this Raft group adopts settings. With shards, only the first one does."""
         sharding = self.keyspace.slot_ownership
         is_first = sharding is None or sharding.is_first
-        return is_first and not self.group.loading and self.keyspace.feature_level >= EDITED_USERS
+        return is_first and not self.group.loading and self.keyspace.feature_level >= OLDEST_PEER
 
     def _is_adopted(self, settings: SettingsUsers) -> bool:
         tables = self.keyspace.tables
+        if self.keyspace.feature_level < EDITED_USERS:
+            return not restore_changes_users(tables.users, tables.settings_users, settings)
         return is_adopted(tables.users, tables.settings_users, settings)
 
     def _poll(self) -> None:
@@ -166,19 +177,32 @@ class EditedUsers(Feature, Observer):
         voters = driver.core.configuration.voters or {me}
         for wanted, nodes in nodes_of.items():
             if len(nodes & voters) >= majority(len(voters)) and not self._is_adopted(wanted):
-                self._log_adoption(wanted)
+                self._log_adoption(wanted, is_alone=len(voters) == 1)
 
-    def _log_adoption(self, wanted: SettingsUsers) -> None:
+    def _log_adoption(self, wanted: SettingsUsers, *, is_alone: bool) -> None:
         current = self.keyspace.tables.users
-        users, adopted = adopt(current, self.keyspace.tables.settings_users, wanted)
+        before = self.keyspace.tables.settings_users
+        if is_alone and is_outvoted(current, before, wanted):
+            return
+        users, adopted = adopt(current, before, wanted)
         names = sorted(name for name in {*current, *users} if current.get(name) != users.get(name))
         changes = []
         for name in names:
             old = current[name].image if name in current else None
             changes.append([name, old, users[name].plain() if name in users else None])
-        effects = Effects([[SETTINGS_USERS, adopted.plain(), changes]])
-        self.server.admission.submit(self._entry, effects, need=Need.NOTHING)
-        if names and self._entry.pending:
+        effects = [[SETTINGS_USERS, with_outvoted(before, adopted, is_alone=is_alone).plain(), changes]]
+        if self.keyspace.feature_level < EDITED_USERS:
+            effects = [*as_redis_commands(effects)]
+        self.server.admission.submit(self._entry, Effects(effects), need=Need.NOTHING)
+        if not self._entry.pending:
+            return
+        is_protected = users.get(DEFAULT_NAME, DEFAULT_USER) != DEFAULT_USER
+        if is_protected and would_open(wanted) and before.users and not would_open(before):
+            log.warning(
+                "the settings of most nodes no longer protect the user `default`. Have they started without "
+                "their settings file? `default` stays as it is. To let everybody in, use ACL SETUSER default"
+            )
+        if names:
             log.info(
                 "adopting the users that most nodes have in their settings, which changes or deletes: %s",
                 ", ".join(map(decode_text, names[:NAMES_SHOWN])),
@@ -195,6 +219,7 @@ class EditedUsers(Feature, Observer):
             clients.open_gate(self._gate)
             return
         clients.close_gate(self._gate)
+        self._may_differ = True
         now_s = self.group.cron.now_s
         self._role_changed_at_s = min(self._role_changed_at_s, now_s)
         self._gate.is_overdue = now_s - self._role_changed_at_s >= PATIENCE_S
@@ -208,5 +233,7 @@ class EditedUsers(Feature, Observer):
         if self._accounts.is_restore_pending:
             if self._gate.is_overdue and not self.group.loading:
                 yield "users_not_adopted", "restore"
-        elif self._is_in_force() and tables.users and tables.settings_users.users not in (None, own.users):
-            yield "users_not_adopted", "edit"
+        elif self._is_in_force() and self.keyspace.feature_level >= EDITED_USERS and tables.users:
+            adopted = tables.settings_users
+            if adopted.users not in (None, own.users) or is_outvoted(tables.users, adopted, own):
+                yield "users_not_adopted", "edit"

@@ -21,23 +21,26 @@ class SettingsUsers:
     requirepass: tuple[bytes, ...] | None = None
     """Hashes of `requirepass` and `previous_requirepass`. None while `default` has no stored password."""
     restore_id: str = ""
-    """Random id of the last `ironkv restore` that has written the data, if any."""
+    """Id of the last `ironkv restore` that has written the data, if any (`user_edits.restore_id_for`)."""
+    outvoted: tuple[bytes, ...] = ()
+    """Digests of the former values of `users` and `requirepass` that several voters have replaced."""
 
     def plain(self) -> list[Any]:
         """Return the fields as lists, for a snapshot, an entry or a message. `from_plain` is the reverse."""
         users = None if self.users is None else [user.plain() for user in self.users]
-        return [users, self.requirepass, self.restore_id.encode()]
+        return [users, self.requirepass, self.restore_id.encode(), *self.outvoted]
 
     @classmethod
     def from_plain(cls, plain: list[Any]) -> SettingsUsers:
         """Create the object from the lists of `plain`. Raises ValueError or TypeError for invalid ones."""
-        users, hashes, restore_id = plain
-        if not all(type(each) is bytes for each in (restore_id, *(hashes or ()))):
+        users, hashes, restore_id, *outvoted = plain
+        if not all(type(each) is bytes for each in (restore_id, *outvoted, *(hashes or ()))):
             raise TypeError("not the users of the settings")
         return cls(
             None if users is None else tuple(map(User.from_plain, users)),
             None if hashes is None else tuple(hashes),
             restore_id.decode(),
+            tuple(outvoted),
         )
 
 

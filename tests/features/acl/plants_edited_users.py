@@ -5,6 +5,27 @@ from tests.mutation.plant import WHOLE, Plant
 TESTS = ("tests/features/acl/test_edited_users.py",)
 PLANTS = (
     Plant(
+        "edited users: forgotten settings open the cluster",
+        "state/commands/acl/user_edits.py",
+        "        default = old_default\n",
+        "        pass\n",
+        TESTS,
+    ),
+    Plant(
+        "edited users: the only remaining node undoes an edit",
+        "features/acl/edited_users.py",
+        "if is_alone and is_outvoted(current, before, wanted):",
+        "if False:",
+        TESTS,
+    ),
+    Plant(
+        "edited users: a restore at a held level undoes later commands",
+        "state/commands/acl/user_edits.py",
+        " and wanted.restore_id == restore_id_for(users, random)",
+        "",
+        TESTS,
+    ),
+    Plant(
         "edited users: one node's settings are adopted",
         "features/acl/edited_users.py",
         "len(nodes & voters) >= majority(len(voters))",

@@ -8,6 +8,7 @@ import pytest
 
 from ironkv.config.settings import Settings
 from ironkv.features.acl.edited_users import PATIENCE_S
+from ironkv.state.commands.acl.user_edits import restore_id_for
 from ironkv.state.commands.scripting.effects import HANDLERS, SETTINGS_USERS, as_redis_commands
 from ironkv.state.tables.feature_level import EDITED_USERS, OLDEST_PEER
 from ironkv.state.tables.settings_users import NO_USERS, SettingsUsers
@@ -137,6 +138,49 @@ def test_move_to_requirepass_opens_no_node(make_cluster: Maker) -> None:
     assert valid(cluster, "default", "old", "new") == ["new"]
 
 
+@pytest.mark.parametrize("default", ["off", f"on >secret {ALL}", "on nopass +ping"])
+def test_forgotten_settings_do_not_open_the_cluster(
+    make_cluster: Maker, default: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    users = f"default {default}\n{APP}"
+    cluster = started(make_cluster, users=users)
+    for forgetful in ({"users": APP}, {}, {}):
+        restart(cluster, **forgetful)
+        assert str(ask(cluster, "SET k v")[0]).startswith(("-NOAUTH", "-NOPERM"))
+    assert "`default` stays as it is" in caplog.text
+    assert valid(cluster, "app", "old") == []
+    restart(cluster, users=users)
+    assert valid(cluster, "app", "old") == ["old"]
+
+
+@pytest.mark.parametrize("setting", ["users", "requirepass"])
+def test_only_remaining_node_undoes_no_edit(make_cluster: Maker, setting: str) -> None:
+    """As after `ironkv recover`, a node that has missed an edit is a majority by itself."""
+    user = "app" if setting == "users" else "default"
+
+    def settings(password: str) -> dict[str, str]:
+        return {setting: f"app on >{password} {ALL}" if setting == "users" else password}
+
+    cluster = started(make_cluster, **settings("old"))
+    ask(cluster, f"AUTH {user} old", f"ACL SETUSER {user} >old")
+    restart(cluster, "node2", "node3", **settings("new"))
+    for name in ("node2", "node3"):
+        assert ask(cluster, f"AUTH {user} new", f"RAFT REMOVE {name}") == [b"OK", b"OK"]
+        cluster.crash(name)
+    restart(cluster, "node1", **settings("old"))
+    assert valid(cluster, user, "old", "new") == ["new"]
+    restart(cluster, "node1", **settings("newest"))
+    assert valid(cluster, user, "old", "new", "newest") == ["newest"]
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_an_edit_can_be_taken_back(make_cluster: Maker, size: int) -> None:
+    cluster = started(make_cluster, size, users=APP)
+    restart(cluster, users=NEW_APP)
+    restart(cluster, users=APP)
+    assert valid(cluster, "app", "old", "new") == ["old"]
+
+
 def test_saved_file_undoes_no_later_command(make_cluster: Maker, tmp_path: Path) -> None:
     file = tmp_path / "users.acl"
     file.write_text(f"user {APP}\n")
@@ -208,8 +252,9 @@ def stop_as_if_restored(cluster: Cluster, **server: str) -> None:
     """Start the nodes again with the mark of `ironkv restore`, and without a leader."""
     for name, node in [*cluster.nodes.items()]:
         incarnation = node.group.persistence.directory.incarnation
+        restore_id = restore_id_for(node.keyspace.tables.users, "random")
         cluster.crash(name)
-        write_origins(cluster.path / name, incarnation, (), "restore")
+        write_origins(cluster.path / name, incarnation, (), restore_id)
     cluster.server = server
     cluster.boot()
 
@@ -257,17 +302,42 @@ def test_restore_does_not_enable_default(make_cluster: Maker) -> None:
     assert valid(cluster, "default", "first") == []
 
 
-def test_restore_of_an_older_backup_at_a_held_level(make_cluster: Maker, held: list[bool]) -> None:
+def test_restore_at_a_held_level(make_cluster: Maker, held: list[bool]) -> None:
     cluster = started(make_cluster, users=APP)
     stop_as_if_restored(cluster)
     restart(cluster, users=NEW_APP)
     assert valid(cluster, "app", "old", "new") == ["new"]
-    cluster.advance(1_000 * PATIENCE_S)
+    assert ask(cluster, "ACL SETUSER app resetpass >later") == [b"OK"]
+    keyspace = cluster.leader().keyspace
+    assert keyspace.feature_level == OLDEST_PEER
+    assert b"settings users" not in keyspace.tables.to_fields(), "the previous version must load the state"
+    for _ in range(2):
+        restart(cluster, users=NEW_APP)
+        assert valid(cluster, "app", "old", "new", "later") == ["later"]
+        held.clear()
+    assert cluster.leader().keyspace.feature_level == EDITED_USERS
+
+
+def test_restore_at_a_held_level_that_changes_no_user(make_cluster: Maker, held: list[bool]) -> None:
+    cluster = started(make_cluster, users=APP)
+    stop_as_if_restored(cluster)
+    restart(cluster, users=APP)
+    assert ask(cluster, "ACL SETUSER app resetpass >later") == [b"OK"]
+    restart(cluster, users=APP)
+    assert valid(cluster, "app", "old", "later") == ["later"]
+
+
+def test_restored_nodes_that_disagree_refuse_changes_of_users(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, users=APP)
+    stop_as_if_restored(cluster, users=NEW_APP)
+    for name in ("node2", "node3"):
+        cluster.crash(name)
+        cluster.server = {"users": f"{NEW_APP} >{name}"}
+        cluster.boot(name)
+    cluster.elect("node1")
+    cluster.advance(1_000 * PATIENCE_S + 500)
     written, refused, health = ask(cluster, "SET k v", "ACL DELUSER app", "INFO health")
     assert (written, str(refused)[:9]) == (b"OK", "-TRYAGAIN")
     assert b"users_not_adopted:restore" in health
-    assert b"settings users" not in cluster.leader().keyspace.tables.to_fields()
-    held.clear()
-    restart(cluster, users=NEW_APP)
-    assert valid(cluster, "app", "old", "new") == ["new"]
+    restart(cluster, "node2", users=NEW_APP)
     assert ask(cluster, "ACL DELUSER app") == [1]

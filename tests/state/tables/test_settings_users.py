@@ -11,7 +11,7 @@ from ironkv.state.tables.users import DEFAULT_USER, User
 
 
 def sample() -> SettingsUsers:
-    return SettingsUsers((User(b"ada"), DEFAULT_USER), (b"0" * 64,), "0a")
+    return SettingsUsers((User(b"ada"), DEFAULT_USER), (b"0" * 64,), "0a", (b"1" * 16,))
 
 
 @pytest.mark.parametrize("contents", [UNKNOWN_USERS, SettingsUsers((), ())])

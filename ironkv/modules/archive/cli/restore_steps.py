@@ -38,10 +38,11 @@ from ironkv.modules.archive.store.objects import Archive, end_of, stamp_of
 from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.raft.messages import Entry
 from ironkv.resp.quoting import decode_text
+from ironkv.state.commands.acl.user_edits import restore_id_for
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.registry import Tables
-from ironkv.state.tables.users import DEFAULT_NAME
+from ironkv.state.tables.users import DEFAULT_NAME, Users
 from ironkv.storage.origins import Ancestry, shown_id
 from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore
 from ironkv.system.cgroups import replay_cache_bytes
@@ -300,13 +301,14 @@ def write_shards(shards: Sequence[NewShard], report: Report) -> list[WrittenShar
     Only one shard is in memory at a time.
     """
     written = []
-    restore_id = secrets.token_hex(8)
+    random = secrets.token_hex(8)
     with ExitStack() as undo:
         for shard in shards:
             with scratch_in(shard.nodes) as scratch:
                 snapshots = scratch / "snapshots"
                 manifest = _make_snapshot(shard.make_state or shard.source, snapshots, report)
-                contents = _contents_of(snapshots, manifest)
+                contents, users = _contents_of(snapshots, manifest)
+                restore_id = restore_id_for(users, random)
                 shard.check(contents.sharding)
                 members = founders(shard.nodes, contents.sharding, joinable=shard.joinable)
                 origins = origins_after(shard.source.ancestry(), manifest)
@@ -346,13 +348,14 @@ def _unpack(reader: Reader, path: Path, report: Report) -> Manifest:
         snapshots.close()
 
 
-def _contents_of(path: Path, manifest: Manifest) -> WrittenShard:
-    """Describe the snapshot in `path`, without loading its keys."""
+def _contents_of(path: Path, manifest: Manifest) -> tuple[WrittenShard, Users]:
+    """Describe the snapshot in `path`, and return its users, without loading its keys."""
     with closing(SnapshotStore(path, readonly=True)) as snapshots:
         extras = snapshots.records(EXTRAS, manifest.index)
     of_settings = {user.name for user in table_of(Tables.settings_users, path, extras).users or ()}
-    others = table_of(Tables.users, path, extras).keys() - of_settings - {DEFAULT_NAME}
-    return WrittenShard(manifest, sharding_of(path, extras), sorted(map(decode_text, others)))
+    users = table_of(Tables.users, path, extras)
+    others = users.keys() - of_settings - {DEFAULT_NAME}
+    return WrittenShard(manifest, sharding_of(path, extras), sorted(map(decode_text, others))), users
 
 
 def print_kept_users(names: Sequence[str]) -> None:

@@ -10,20 +10,41 @@ stays away, unless the edit adds it. What a command has added stays only if the 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from typing import TypeAlias, TypeVar
+from hashlib import sha256
+from typing import Final, TypeAlias, TypeVar
 
 from ironkv.state.tables.settings_users import SettingsUsers
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, Selector, User
 
+OUTVOTED_MAX: Final = 64
 T = TypeVar("T")
 Allowed: TypeAlias = tuple[bool, tuple[T, ...]]
 """(Whether everything is allowed, as with `nopass` or `~*`; otherwise the items that are)."""
 
 
-def is_new_restore(adopted: SettingsUsers, wanted: SettingsUsers) -> bool:
-    """Return whether the data comes from a restore to which the settings `wanted` are yet to be applied."""
+def restore_id_for(users: Mapping[bytes, User], random: str) -> str:
+    """Return the id of a restore whose data has these users."""
+    return f"{random}:{_digest(users[name].image for name in sorted(users)).hex()}"
+
+
+def is_new_restore(users: Mapping[bytes, User], adopted: SettingsUsers, wanted: SettingsUsers) -> bool:
+    """Return whether the data comes from a restore to which the settings `wanted` are yet to be applied.
+
+    Below the level `EDITED_USERS`, a cluster cannot remember that it has applied them. So a restore also
+    counts as complete once the users differ from those of the backup, whose digest is part of the id.
+    """
+    random = wanted.restore_id.partition(":")[0]
+    return _is_unknown_restore(adopted, wanted) and wanted.restore_id == restore_id_for(users, random)
+
+
+def restore_changes_users(users: Mapping[bytes, User], adopted: SettingsUsers, wanted: SettingsUsers) -> bool:
+    """Return whether `is_new_restore` holds, and the settings differ from the users of the backup."""
+    return is_new_restore(users, adopted, wanted) and adopt(users, adopted, wanted)[0] != users
+
+
+def _is_unknown_restore(adopted: SettingsUsers, wanted: SettingsUsers) -> bool:
     if wanted.restore_id in ("", adopted.restore_id):
         return False
     return bool(wanted.users or wanted.requirepass) or adopted.users != ()
@@ -34,15 +55,39 @@ def is_adopted(users: Mapping[bytes, User], adopted: SettingsUsers, wanted: Sett
     return (
         adopted.users == wanted.users
         and adopted.requirepass == _remembered_requirepass(users, wanted)
-        and not is_new_restore(adopted, wanted)
+        and not _is_unknown_restore(adopted, wanted)
     )
+
+
+def is_outvoted(users: Mapping[bytes, User], adopted: SettingsUsers, wanted: SettingsUsers) -> bool:
+    """Return whether `wanted` has users or a `requirepass` that several voters have replaced by an edit."""
+    return not is_new_restore(users, adopted, wanted) and not _digests(wanted).isdisjoint(adopted.outvoted)
+
+
+def with_outvoted(before: SettingsUsers, after: SettingsUsers, *, is_alone: bool) -> SettingsUsers:
+    """Return `after`, with a record of what it has replaced. A single voter may take its own edit back."""
+    replaced = () if is_alone else sorted(_digests(before))
+    present = _digests(after)
+    outvoted = [each for each in (*before.outvoted, *replaced) if each not in present]
+    return replace(after, outvoted=tuple(outvoted[-OUTVOTED_MAX:]))
+
+
+def _digests(settings: SettingsUsers) -> set[bytes]:
+    found = {_digest(settings.requirepass)} if settings.requirepass else set()
+    if settings.users is not None:
+        found.add(_digest(user.image for user in settings.users))
+    return found
+
+
+def _digest(items: Iterable[bytes]) -> bytes:
+    return sha256(b"".join(items)).digest()[:16]
 
 
 def adopt(
     users: Mapping[bytes, User], adopted: SettingsUsers, wanted: SettingsUsers
 ) -> tuple[dict[bytes, User], SettingsUsers]:
     """Return the cluster's users once it has adopted the settings `wanted`, and what it then remembers."""
-    is_restore = is_new_restore(adopted, wanted)
+    is_restore = is_new_restore(users, adopted, wanted)
     after = _by_name(wanted)
     before = _by_name(adopted)
     if adopted.users is None or (is_restore and not wanted.users):
@@ -60,7 +105,9 @@ def adopt(
             result[name] = _edited(before[name], user, result[name])
 
     default = result[DEFAULT_NAME]
-    if wanted.requirepass and after[DEFAULT_NAME].nopass:
+    if would_open(wanted):
+        default = old_default
+    elif wanted.requirepass and after[DEFAULT_NAME].nopass:
         stored = default.passwords
         # A node that still has its old settings may have no `requirepass`, and would let everybody in.
         is_opened = _is_open(default) and not _is_open(old_default)
@@ -74,6 +121,14 @@ def adopt(
         result = {}
     restore_id = wanted.restore_id or adopted.restore_id
     return result, SettingsUsers(wanted.users, _remembered_requirepass(result, wanted), restore_id)
+
+
+def would_open(settings: SettingsUsers) -> bool:
+    """Return whether the settings give everybody all rights, as those of a node without its file do.
+
+    A cluster adopts such settings except for the user `default`, so a mistake cannot open it to strangers.
+    """
+    return _by_name(settings)[DEFAULT_NAME] == DEFAULT_USER and not settings.requirepass
 
 
 def _by_name(settings: SettingsUsers) -> dict[bytes, User]:

@@ -16,8 +16,9 @@ from typing import Final
 
 from ironkv.state.commands.acl.permissions import Reason
 from ironkv.state.commands.acl.rules import hashed
-from ironkv.state.commands.acl.user_edits import adopt, is_new_restore
+from ironkv.state.commands.acl.user_edits import adopt, is_new_restore, restore_changes_users
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.tables.feature_level import EDITED_USERS
 from ironkv.state.tables.settings_users import SettingsUsers
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
 
@@ -121,10 +122,13 @@ class Accounts:
     @property
     def is_restore_pending(self) -> bool:
         """Whether the state still has a backup's users. Other shards than the first get theirs from that."""
-        if not is_new_restore(self._keyspace.tables.settings_users, self.of_settings):
+        keyspace = self._keyspace
+        sharding = keyspace.slot_ownership
+        if sharding is not None and not sharding.is_first:
             return False
-        sharding = self._keyspace.slot_ownership
-        return sharding is None or sharding.is_first
+        # Below that level, a restore that changes no user leaves nothing to log.
+        is_due = is_new_restore if keyspace.feature_level >= EDITED_USERS else restore_changes_users
+        return is_due(keyspace.tables.users, keyspace.tables.settings_users, self.of_settings)
 
     @property
     def is_outdated(self) -> bool:
