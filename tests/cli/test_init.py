@@ -198,12 +198,6 @@ def test_no_bundle_of_a_larger_cluster_lists_only_its_own_machine() -> None:
     assert not (FOLDER / "node2.tar").exists()
 
 
-def test_removal_says_that_it_revokes_nothing(capsys: pytest.CaptureFixture[str]) -> None:
-    run(*NODES)
-    run("--remove=node2")
-    assert "The files on node2 still give full access" in capsys.readouterr().out
-
-
 def test_interrupted_removal_is_completed_by_the_same_command(monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupted(file: Path) -> Any:
         if file.suffix == ".tar":
@@ -266,7 +260,7 @@ def test_lost_file_is_not_replaced_silently(name: str) -> None:
     assert run() == exit_status.NO_INPUT
 
 
-@pytest.mark.parametrize("user", ["admin", "app", "backup", "monitor", "default"])
+@pytest.mark.parametrize("user", ["admin", "app", "backup", "monitor", "default", "cluster", "http"])
 def test_edited_password_is_reported_until_the_old_one_is_deleted(
     user: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -277,9 +271,9 @@ def test_edited_password_is_reported_until_the_old_one_is_deleted(
         (FOLDER / f"{user}.secret").write_text(password)
         assert run() == 0
         printed, warnings = capsys.readouterr()
-        assert f"rm {FOLDER}/{user}.secret.old`" in printed
+        assert f"rm {FOLDER}/{user}.secret.old &&" in printed
         assert password not in printed
-        assert f"the old password of {user} stays valid" in warnings
+        assert f"the old value of {user}.secret stays valid" in warnings
         assert bundle_of("node1")["admin.secret"] == working
         assert f"{endpoints_from(parse(['status', f'--dir={FOLDER}']))[0].password}\n".encode() == working
 
@@ -311,7 +305,7 @@ def test_lost_folder_is_rebuilt_from_a_machine(
     Path("copy/backup.secret").write_bytes(lost["backup.secret"])
     Path("copy/monitor.secret").write_text("a-new-password-of-monitor")
     assert run("--from=copy") == 0
-    assert "the old and the new password of monitor." in capsys.readouterr().out
+    assert "the old and the new value of monitor.secret." in capsys.readouterr().out
     new = bundle_of("node2")
     before, after = (inventory.Inventory.parse(each["cluster.json"], "") for each in (old, new))
     assert after._replace(revisions=after.revisions[:-1]) == before

@@ -33,6 +33,7 @@ from tests.guides.installation import (
     NODES,
     REDIS_ADDRESS,
     REDIS_PASSWORD,
+    ROOT,
     SPARE,
     Installation,
     install_wheel,
@@ -200,26 +201,30 @@ def restart_one_at_a_time(site: Installation) -> None:
     site.run(*blocks_of("upgrade.md", "Rolling restart and upgrade"))
 
 
+def steps_in(printed: str) -> list[str]:
+    """Return the two blocks of commands with which `ironkv init` says how to complete a change of secrets."""
+    blocks = re.findall(r"(?:^  .*\n)+", printed[printed.index("The bundles have both") :], re.MULTILINE)
+    assert len(blocks) == 2, printed
+    return blocks
+
+
 def is_rejected(site: Installation, user: str, file: str) -> bool:
     return "WRONGPASS" in site.attempt(f"IRONKV_PASSWORD=$(cat {file}) redis-cli --user {user} PING")[1]
 
 
 def change_the_passwords(site: Installation) -> None:
-    begin, end = blocks_of("security.md", "Change a password in the production setup")
+    (commands,) = blocks_of("security.md", "Change a password in the production setup")
     users = ("app", "admin", "default")
     for user in users:
-        edit, init = filled(begin, {"app": user}).splitlines()
+        edit, init = filled(commands, {"app": user}).splitlines()
         site.run(f"cp {FOLDER}/{user}.secret old-{user}\n{edit}")
         assert f"rejects the password in {FOLDER}/{user}.secret" in password_findings(site)
-        assert f"{FOLDER}/{user}.secret.old" in site.machines.run(ADMIN, init)
-    assert install_new_bundles(site).count(OLD_SETTINGS) == len(NODES)
-    restart_one_at_a_time(site)
+        accept_both, revoke = steps_in(site.machines.run(ADMIN, init))
+    site.machines.run(ADMIN, accept_both)
     assert "still accepts another password of app" in password_findings(site)
     site.application.connect_to(site.url_of("app.secret"))
-    for user in users:
-        site.run(filled(end, {"app": user}))
-    install_new_bundles(site)
-    restart_one_at_a_time(site)
+    functions = accept_both.removesuffix("  roll\n")
+    site.run(functions + revoke)
     assert password_findings(site).startswith("✓")
     site.run("redis-cli -e PING", on="node2")
     assert all(is_rejected(site, user, f"old-{user}") for user in users)
@@ -253,7 +258,7 @@ def rebuild_the_folder(site: Installation) -> None:
     old = certificates()
     site.machines.run(ADMIN, f"{copy}mv {FOLDER}/app.secret copy/\nrm -r {FOLDER}")
     printed = site.machines.run(ADMIN, choose_passwords + rebuild)
-    (remove_old,) = re.findall(r"`(rm .*backup\.secret\.old .*monitor\.secret\.old)`", printed)
+    (remove_old,) = re.findall(r"rm .*backup\.secret\.old .*monitor\.secret\.old", printed)
     site.machines.run(ADMIN, f"{remove_old}\nironkv init")  # nobody has these two passwords any more
     assert "keeps its old certificate" in site.run(trust)
     assert certificates() == old
@@ -324,6 +329,14 @@ def replace_a_machine(site: Installation) -> None:
     site.check_console()
 
 
+def doors_open_to(site: Installation, machine: str) -> list[str]:
+    """Return the ways into the cluster that a machine's files open."""
+    program = f"PYTHONPATH={ROOT} {sys.executable} -m tests.guides.removed_machine"
+    # Like a stolen disk, the files are used elsewhere: a proxy accepts only clients on its own machine.
+    site.run(f"ssh {machine} tar -c -C /etc/ironkv . | ssh node3 'mkdir -p /root/disk; tar -x -C /root/disk'")
+    return site.machines.run("node3", f"{program} /root/disk {site.proxy_port} {' '.join(NODES)}").split()
+
+
 def add_and_remove_a_machine(site: Installation) -> None:
     site.install_on(SPARE)
     commands, _ = blocks_of("members.md", "Add a node")
@@ -335,8 +348,13 @@ def add_and_remove_a_machine(site: Installation) -> None:
     section = "members.md", "Remove a node"
     site.run(filled(command_of(*section, "ironkv members remove"), {"node2": SPARE}) + " --yes")
     site.run(f"systemctl stop ironkv@{SPARE}\nsystemctl stop ironkv-proxy", on=SPARE)
-    site.run(filled(command_of(*section, "ironkv init --remove"), {"node2": SPARE}))
-    install_new_bundles(site)
+    assert {*doors_open_to(site, SPARE)} == {"admin", "default", "proxy", "console", "peer", "join"}
+    printed = site.run(filled(command_of(*section, "ironkv init --remove"), {"node2": SPARE}))
+    assert "cannot revoke:\n\n  - the bucket's credentials" in printed
+    site.machines.run(ADMIN, "\n".join(steps_in(printed)))
+    assert doors_open_to(site, SPARE) == []
+    assert password_findings(site).startswith("✓")
+    site.check_console()
 
 
 def undo_a_flush(site: Installation) -> None:
@@ -385,8 +403,8 @@ def restore_as_a_new_cluster(site: Installation) -> None:
     site.run(f"redis-cli -e ACL SETUSER admin '>leaked'\ncp {FOLDER}/monitor.secret old-monitor")
 
     def change_password_and_restore() -> None:
-        for block in blocks_of("security.md", "Change a password in the production setup"):
-            site.run(filled(block, {"app": "monitor"}))
+        (commands,) = blocks_of("security.md", "Change a password in the production setup")
+        site.run(f"{filled(commands, {'app': 'monitor'})}rm {FOLDER}/monitor.secret.old")
         site.run("".join(blocks_of("backup.md", "Restore a backup")))
 
     restore_last_night(site, change_password_and_restore)
@@ -457,7 +475,7 @@ WEEK: dict[Callable[[Installation], None], tuple[str, ...]] = {
     connect_from_a_container: (),
     change_maxmemory: (),
     replace_a_machine: NODE_IS_DOWN,
-    add_and_remove_a_machine: (),
+    add_and_remove_a_machine: NODE_IS_DOWN,
     undo_a_flush: NODE_IS_DOWN,
     restore_into_the_running_cluster: (),
     restore_as_a_new_cluster: (*NODE_IS_DOWN, "IronKVClusterUnreachable"),

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import io
+import shlex
 import tarfile
 import tempfile
 import time
@@ -39,6 +40,11 @@ SIZE_MAX: Final = 4 << 20
 def file_name(host: str) -> str:
     """Return the name of a machine's bundle in the folder of `ironkv init`."""
     return f"{host}.tar"
+
+
+def install_command(folder: Path) -> str:
+    """Return the shell command that installs the bundle of the machine `$node`."""
+    return f'ssh "root@$node" /opt/ironkv/bin/ironkv install - < {shlex.quote(str(folder))}/$node.tar'
 
 
 def pack(files: Mapping[str, bytes]) -> bytes:

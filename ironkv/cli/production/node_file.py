@@ -27,6 +27,12 @@ USERS: Final = {
 """ACL rules of the users. A change here narrows or widens their rights in every cluster that installs it."""
 SECRETS: Final = ("cluster", "http", "default", *USERS)
 """Names of the secrets: that of the cluster, the HTTP token, and the passwords of the users."""
+IN_SETTINGS: Final = {
+    "cluster": ("cluster.secret", "cluster.previous_secret"),
+    "http": ("http.token", "http.previous_token"),
+    "default": ("server.requirepass", "server.previous_requirepass"),
+}
+"""The secrets that a node has as plain text, each with the settings for its new and its old value."""
 
 SETTINGS_HEADING: Final = """\
 # Your settings for all nodes. docs/settings.md lists the others that you can add.
@@ -63,7 +69,7 @@ def node_settings(
 ) -> Tree:
     """Return all settings of the node on `host`, given the operator's `own`. Raises WrongUsage.
 
-    `old` has the former passwords that are still to be valid, by user (`passwords`).
+    `old` has the former secrets that are still to be valid, by name (`passwords`).
 
     Every node lists all machines, and none has `join`. A node founds a cluster only with the votes of all
     nodes that it lists, so a replaced machine cannot found a second cluster while another machine has data.
@@ -84,8 +90,7 @@ def node_settings(
 
 def own_settings(tree: Tree, host: str, hosts: Sequence[str], secrets: Mapping[str, str]) -> Tree:
     """Return the operator's settings, given the result of `node_settings`. Raises WrongUsage."""
-    fixed = _fixed_settings(checked(tree, host), host, hosts, secrets, {})
-    fixed["server.previous_requirepass"] = ""  # it belongs into default.secret.old
+    fixed = _fixed_settings(checked(tree, host), host, hosts, secrets, old=secrets)
     sections = {
         name: {key: value for key, value in section.items() if f"{name}.{key}" not in fixed}
         for name, section in tree.items()
@@ -104,15 +109,17 @@ def _fixed_settings(
     for name in old.keys() & USERS.keys():
         hashes[name] += f" {old[name]}" if _is_hash(old[name]) else f" #{password_hash(old[name])}"
     users = [f"{name} on {hashes[name]} {rules}\n" for name, rules in USERS.items()]
-    has_previous = "default" in old and not _is_hash(old["default"])
+    plain = {}
+    for name, (key, previous_key) in IN_SETTINGS.items():
+        plain[key] = secrets[name]
+        if name in old and not _is_hash(old[name]):
+            plain[previous_key] = old[name]
     return {
-        **({"server.previous_requirepass": old["default"]} if has_previous else {}),
+        **plain,
         "node.id": node_id(host),
         "node.data_dir": str(DATA / node_id(host)),
-        "server.requirepass": secrets["default"],
         "server.users": "".join(users),
         "cluster.enabled": True,
-        "cluster.secret": secrets["cluster"],
         "cluster.nodes": [{"id": node_id(each), "host": each, **ports} for each in hosts],
         "tls.port": port,  # the same as the client port, which then accepts only TLS
         "tls.cluster": True,
@@ -121,7 +128,6 @@ def _fixed_settings(
         "tls.key_file": str(INSTALLED / CERTIFICATE),
         "tls.ca_cert_file": str(INSTALLED / AUTHORITY),
         "http.tls": True,
-        "http.token": secrets["http"],
     }
 
 

@@ -1,12 +1,12 @@
-"""Changes of the passwords in the folder of `ironkv init`.
+"""Changes of the passwords and the other secrets in the folder of `ironkv init`.
 
 An operator edits `app.secret`, and the cluster adopts the new password when its nodes restart. The
 application still has the old one at that time. So `init` compares the files with the bundles of its previous
-run, and keeps an edited password in a file such as `app.secret.old`. The bundles have both passwords until
-the operator deletes that file.
+run, and keeps an edited secret in a file such as `app.secret.old`. The bundles have both values until the
+operator deletes that file. `init --remove` makes such an edit itself, of each secret that a machine has.
 
-For `admin`, the file has the old password itself, which the tools use as long as the file exists. The same
-holds for `default`, whose setting is no hash. For the other users, the file has `#` and a hash.
+For those secrets, the file has the old value itself. The tools use that of `admin` as long as the file
+exists. For the other users, the file has `#` and a hash.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import contextlib
 import re
 import shlex
 import tomllib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,11 +26,32 @@ from ironkv.cli import output
 from ironkv.cli.failure import Refused
 from ironkv.cli.pages import with_full_paths
 from ironkv.cli.production import bundle
-from ironkv.cli.production.inventory import ADMIN, ADMIN_SECRET, admin_password, read_secret
-from ironkv.cli.production.node_file import USERS, password_hash
+from ironkv.cli.production.inventory import ADMIN, ADMIN_SECRET, admin_password, read_secret, secret_in_shell
+from ironkv.cli.production.node_file import IN_SETTINGS, SECRETS, USERS, password_hash
+from ironkv.config.validation import Tree, value_at
 
 ALL_USERS: Final = (*USERS, "default")
+ON_A_MACHINE: Final = (*IN_SETTINGS, ADMIN)
+"""The secrets that the machine of a node has as plain text."""
 GUIDE: Final = "docs/security.md#change-a-password-in-the-production-setup"
+# `ironkv status` exits with 75 if all is well except that a process needs a restart. The login between the
+# two rounds proves that the cluster has the new password of admin, before the old one is deleted.
+_STEPS: Final = """
+The bundles have both the old and the new value of {names}.
+Install them and restart the nodes one at a time, so that the cluster accepts both:
+
+  healthy() {{ ironkv status || [ $? = 75 ]; }}
+  roll() {{ . {folder}/tools.env && healthy && for node in {hosts}; do
+    {install} && ssh "root@$node" systemctl restart "ironkv@$node" || return
+    until healthy; do sleep 1; done
+  done; }}
+  roll
+
+Give the new values to the clients that use them, if there are any. Then revoke the old values:
+
+  (IRONKV_PASSWORD="{login}"; healthy) &&
+    rm {old} &&
+    ironkv init --dir {folder} && roll"""
 
 
 def last_bundle(folder: Path, hosts: Sequence[str]) -> dict[str, bytes]:
@@ -43,46 +64,53 @@ def last_bundle(folder: Path, hosts: Sequence[str]) -> dict[str, bytes]:
     return {}
 
 
-def edits_since_last_run(
-    folder: Path, last: Mapping[str, bytes], passwords: Mapping[str, str]
-) -> dict[str, bytes]:
-    """Return the files `USER.secret.old` that the folder needs now. `last` is from `last_bundle`."""
-    found = edits(last, passwords) if last else {}
-    # After a second edit, the cluster still has the password from before the first one.
-    return {name: content for name, content in found.items() if not (folder / name).exists()}
+def edits(installed: Mapping[str, bytes], secrets: Mapping[str, str]) -> dict[str, str]:
+    """Return the old value of each secret that differs from that in a bundle's files, by name."""
+    tree = tomllib.loads(installed[bundle.SETTINGS].decode())
+    found = {name: str(value_at(tree, tuple(key.split(".")))) for name, (key, _) in IN_SETTINGS.items()}
+    old = {name: value for name, value in found.items() if value != secrets[name]}
+    for user, hashed in re.findall(r"^(\S+) on #(\w+)", tree["server"]["users"], re.MULTILINE):
+        if hashed != password_hash(secrets[user]):
+            old[user] = installed[ADMIN_SECRET].decode().strip() if user == ADMIN else f"#{hashed}"
+    return old
 
 
-def edits(installed: Mapping[str, bytes], passwords: Mapping[str, str]) -> dict[str, bytes]:
-    """Return a file `USER.secret.old` for each user whose password is not that in a bundle's files."""
-    server = tomllib.loads(installed[bundle.SETTINGS].decode())["server"]
-    hashes = dict(re.findall(r"^(\S+) on #(\w+)", server["users"], re.MULTILINE))
-    kept = {user: f"#{old}\n".encode() for user, old in hashes.items()}
-    kept |= {ADMIN: installed[ADMIN_SECRET], "default": f"{server['requirepass']}\n".encode()}
-    hashes["default"] = password_hash(server["requirepass"])
-    return {
-        f"{user}.secret.old": kept[user]
-        for user, old in hashes.items()
-        if old != password_hash(passwords[user])
-    }
+def old_secrets(folder: Path, hosts: Sequence[str], secrets: Mapping[str, str], own: Tree) -> dict[str, str]:
+    """Return the former secrets that must stay valid, by name. Raises Refused, OSError.
+
+    `own` has the operator's settings, which may name a former value themselves.
+    """
+    last = last_bundle(folder, hosts)
+    old = edits(last, secrets) if last else {}
+    for name, (_, previous_key) in IN_SETTINGS.items():
+        if value_at(own, tuple(previous_key.split("."))) is not None:
+            old.pop(name, None)
+    # After a second edit, the cluster still has the secret from before the first one.
+    files = {name: folder / f"{name}.secret.old" for name in SECRETS}
+    return old | {name: read_secret(file) for name, file in files.items() if file.exists()}
 
 
-def old_passwords(folder: Path) -> dict[str, str]:
-    """Return the content of each file `USER.secret.old`, by user. Raises Refused, OSError."""
-    files = {user: folder / f"{user}.secret.old" for user in ALL_USERS}
-    return {user: read_secret(file) for user, file in files.items() if file.exists()}
+def as_files(secrets: Mapping[str, str], suffix: str = "") -> dict[str, bytes]:
+    """Return a file `NAME.secret` for each secret, with `suffix` added to its name."""
+    return {f"{name}.secret{suffix}": f"{value}\n".encode() for name, value in secrets.items()}
 
 
-def print_unfinished_changes(folder: Path) -> None:
-    """Print the steps that complete the change of each edited password."""
-    if edited := [*old_passwords(folder)]:
-        files = shlex.join(str(folder / f"{user}.secret.old") for user in edited)
-        note = (
-            f"\nThe bundles have both the old and the new password of {' and '.join(edited)}. Install them, "
-            f"restart the nodes one at a time,\nand give the clients the new password. Then run `rm {files}` "
-            f"and `ironkv init`,\nand install and restart again. See {GUIDE}."
-        )
-        print(with_full_paths(note), flush=True)
-        output.warn(f"the old password of {' and '.join(edited)} stays valid until you complete these steps")
+def print_unfinished_changes(folder: Path, hosts: Sequence[str], old: Collection[str]) -> None:
+    """Print the commands that complete the change of the secrets with the names in `old`."""
+    if not old:
+        return
+    names = [f"{name}.secret" for name in SECRETS if name in old]
+    quoted = shlex.quote(str(folder))
+    steps = _STEPS.format(
+        names=", ".join(names),
+        folder=quoted,
+        hosts=" ".join(hosts),
+        install=bundle.install_command(folder),
+        login=secret_in_shell(f"cat {quoted}/{ADMIN_SECRET}"),
+        old=" ".join(f"{quoted}/{name}.old" for name in names),
+    )
+    print(steps, flush=True)
+    output.warn(f"the old value of {', '.join(names)} stays valid until you complete these steps")
 
 
 def judge(folder: Path, access: Access) -> Iterator[Finding]:

@@ -29,7 +29,14 @@ from ironkv.cli.production.inventory import (
     node_id,
     read_secret,
 )
-from ironkv.cli.production.node_file import OWN_SETTINGS, SETTINGS_HEADING, USERS, checked, own_settings
+from ironkv.cli.production.node_file import (
+    IN_SETTINGS,
+    OWN_SETTINGS,
+    SETTINGS_HEADING,
+    USERS,
+    checked,
+    own_settings,
+)
 
 
 def files_from(copy: Path) -> dict[str, bytes]:
@@ -48,24 +55,19 @@ def files_from(copy: Path) -> dict[str, bytes]:
     except ValueError as error:
         raise Refused(f"{settings_file}: not valid TOML: {error}", exit_status.FATAL_ERROR) from None
     settings = checked(tree, str(settings_file))
-    secrets = {
-        "cluster": settings.cluster.secret,
-        "http": settings.http.token,
-        "default": settings.server.requirepass,
-        **_given_passwords(copy),
-    }
+    secrets = {each: str(settings.value(key)) for each, (key, _) in IN_SETTINGS.items()}
+    secrets |= _given_passwords(copy)
     own = own_settings(tree, inventory.host, inventory.hosts, secrets)
     key, certificate = create_authority()
     installed = {bundle.SETTINGS: text, ADMIN_SECRET: (copy / ADMIN_SECRET).read_bytes()}
-    previous = settings.server.previous_requirepass
+    old = {each: str(value) for each, (_, key) in IN_SETTINGS.items() if (value := settings.value(key))}
     return {
-        **({"default.secret.old": f"{previous}\n".encode()} if previous else {}),
         OWN_SETTINGS: (SETTINGS_HEADING + tomlkit.dumps(own)).encode(),
         CREDENTIALS: credentials.encode(credentials.from_file(copy / "generated" / f"{name}.env")),
         AUTHORITY_KEY: key,
         AUTHORITY: certificate + (copy / AUTHORITY).read_bytes(),
-        **{f"{each}.secret": f"{secret}\n".encode() for each, secret in secrets.items()},
-        **passwords.edits(installed, secrets),
+        **passwords.as_files(secrets),
+        **passwords.as_files(old | passwords.edits(installed, secrets), ".old"),
         INVENTORY: inventory._replace(host="").encode(),
     }
 
