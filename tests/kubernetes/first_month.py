@@ -167,8 +167,28 @@ class NewUser(Operator):
         shop.wait_for_voters(5)
         assert shop.call("GET", "kept", pod=shop.get("pods", "shop-0")) == b"yes"
 
+    def remove_two_nodes(self) -> None:
+        """Check that the volume of a removed node has no secret, because pods get those from Kubernetes."""
+        shop = self.shop
+        removed = ("shop-4", "shop-3")
+        for pod in removed:
+            ironkv(shop, f"members remove {pod} --yes")
+        shop.wait_for_voters(3)
+        shop.upgrade({"replicas": 3, "shrinkTo": 3})
+        shop.kubectl("wait", "--for=delete", *(f"pod/{pod}" for pod in removed), f"--timeout={WAIT_S}s")
+        secrets = [shop.secret("shop", key).encode() for key in shop.get("secrets")["data"]]
+        assert len(secrets) >= 4
+        for pod in removed:
+            files = [file for file in self._path(f"data-{pod}").rglob("*") if file.is_file()]
+            assert files
+            for file in files:
+                content = file.read_bytes()
+                assert not any(secret in content for secret in secrets), f"{file} has a secret"
+
     def start_a_proxy_without_the_only_founder(self) -> None:
+        """Restore into a release that has other passwords than the backup."""
         copy = self.copy
+        old_password = self.shop.secret("shop", "password-app")
         self.load.stop()
         with self.shop.connect() as client:
             assert self.load.check(client) == []
@@ -176,7 +196,10 @@ class NewUser(Operator):
         run("helm", "uninstall", "shop", "-n", self.namespace)
         source = {"restore.from": file, "restore.claim": "shop-backup"}
         values = {**source, "clusterName": "copy", "founders": 1, "replicas": 1, "proxy.enabled": "false"}
-        copy.helm("install", values, *WAIT)
+        copy.helm("install", values | USERS, *WAIT)
+        assert copy.call("AUTH", "app", copy.secret("copy", "password-app"))
+        with pytest.raises(ErrorReply, match="WRONGPASS"):
+            copy.call("AUTH", "app", old_password)
         copy.upgrade({"restore.from": "", "replicas": 3})
         copy.wait_for_voters(3)
         take_down(copy, "copy-0")
@@ -249,7 +272,7 @@ def main() -> None:
             user.prepare, user.correct_image_and_anti_affinity, user.reinstall_with_backups_as_flux_does,
             user.connect_with_the_url, user.edit_a_user, user.misspell_a_setting,
             user.upgrade_while_a_pod_is_down,
-            user.roll_back_after_growth, user.replace_the_volume_of_a_founder,
+            user.roll_back_after_growth, user.replace_the_volume_of_a_founder, user.remove_two_nodes,
             user.start_a_proxy_without_the_only_founder,
             user.migrate_from_redis, user.run_the_sidecar_of_the_guide,
         ):  # fmt: skip
