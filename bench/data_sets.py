@@ -38,7 +38,7 @@ class DataSet(NamedTuple):
     items: int = 1
     """Items that a request adds."""
     is_typical: bool = True
-    """Whether it counts for the mean and the published table.
+    """Whether it counts for the mean and the table of typical keys.
 
     A compressed collection does not, because its contents decide.
     """

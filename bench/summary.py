@@ -29,7 +29,7 @@ from bench.machine import ROOT
 from bench.report import Report
 from bench.servers import redis_version
 
-PERFORMANCE_SECTIONS: Final = (
+SECTIONS: Final = (
     "headline",
     "reads",
     "ways",
@@ -41,17 +41,15 @@ PERFORMANCE_SECTIONS: Final = (
     "pauses",
     "failover",
     "replay",
+    "documents",
+    "search",
 )
-"""Sections whose results performance.md shows."""
-SECTIONS: Final = (*PERFORMANCE_SECTIONS, "documents", "search")
-"""Sections that `tools/bench docs` measures if none is named."""
+"""Sections whose results performance.md shows. `tools/bench docs` measures these if none is named."""
 README: Final = "README.md"
 PAGES: Final = (
     README,
     "docs/performance.md",
-    "docs/comparison.md",
-    "docs/json-and-bloom.md",
-    "ironkv/modules/search/README.md",
+    "docs/under-faults.md",
 )
 LATENCY_PLOT: Final = "docs/images/latency.svg"
 RECOMMENDED: Final = {
@@ -61,7 +59,7 @@ RECOMMENDED: Final = {
     "sessions": "sessions",
     "streams": "events",
 }
-"""Uses for which comparison.md recommends IronKV, and the workload that measures each."""
+"""Uses for which IronKV is made, and the workload that measures each."""
 OVERLOADED: Final = "The machine was overloaded by other work, which raises all times and lowers throughput."
 MEMORY_ROW: Final = "string of 100 bytes"
 """The data set that the README shows."""
@@ -116,8 +114,8 @@ def blocks(report: Report) -> dict[str, str]:
     with_ranges = once + ranges
     machine = f"The machine: {report.machine}.\nAll servers and the load generator shared its cores."
     texts = {}
-    # This block heads the page on performance. The tables on other pages name their own machine.
-    if any(getattr(report, section) for section in PERFORMANCE_SECTIONS):
+    # This block heads the page on performance. The table of faults names its own machine.
+    if any(getattr(report, section) for section in SECTIONS):
         texts["machine"] = machine
     if report.headline:
         rows = [[name, *cells] for name, cells in _headline_rows(report).items()]
@@ -143,6 +141,12 @@ def blocks(report: Report) -> dict[str, str]:
         texts["reconnections"] = f"{_table(*reconnections)}\n\n{without_redis}{ranges}"
     if report.memory:
         texts["memory"] = f"{_table(*data_sets.answers(data_sets.typical(report.memory)))}\n\n{once}"
+        idle = {
+            name: sizes
+            for name, sizes in report.memory.items()
+            if name not in data_sets.typical(report.memory)
+        }
+        texts["collections"] = f"{_table(*data_sets.answers(idle))}\n\n{once}"
     if report.pauses is not None:
         texts["pauses"] = f"{_table(*pauses.answers(report.pauses))}\n\n{once}"
     if report.failover is not None:
@@ -154,14 +158,14 @@ def blocks(report: Report) -> dict[str, str]:
         )
     if report.documents:
         texts["documents"] = (
-            f"{_table(*json_documents.answers(report.documents), labels=0)}\n\n{without_redis}\n{machine}"
+            f"{_table(*json_documents.answers(report.documents), labels=0)}\n\n{without_redis}"
         )
     if report.search is not None:
-        texts["search"] = f"{_table(*report.search.answers())}\n\n{without_redis}\n{machine}"
+        texts["search"] = f"{_table(*report.search.answers())}\n\n{without_redis}"
     if report.faults is not None:
         texts["faults"] = f"{_table(*report.faults.table(_range), labels=2)}\n\n{with_ranges}\n{machine}"
     if report.load > report.machine.cores:
-        for name in texts.keys() - {"machine", "memory", "cost"}:
+        for name in texts.keys() - {"machine", "memory", "collections", "cost"}:
             texts[name] += f"\n\n{OVERLOADED}"
     return texts
 

@@ -135,8 +135,8 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     assert "| through the proxy | 0.5 ms | 0.6 ms | 1.5 s |" in pages[1]
     assert "| GET, 50 clients | 900 | 1,000 | 0.90 | 60 µs | 50 µs | 1.20 |" in pages[1]
     assert pages[1].count("| set of 300 integers |") == 1
-    assert "| 94 kB | 8.0 ms | 0.6 ms | 2.0 ms |" in pages[3]
-    assert "| job queues | 5 to 10 | 0.9 to 1.2 |" in pages[2]
+    assert "| 94 kB | 8.0 ms | 0.6 ms | 2.0 ms |" in pages[1]
+    assert "| job queues | 5 to 10 | 0.9 to 1.2 |" in pages[1]
     assert {found[2] for page in pages for found in summary.BLOCK.finditer(page)} == {*summary.blocks(report)}
     for name, page in zip(summary.PAGES[1:], pages[1:], strict=True):
         assert summary.BLOCK.sub("", page) == summary.BLOCK.sub("", (ROOT / name).read_text())

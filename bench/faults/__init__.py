@@ -5,6 +5,6 @@
     trials        the writers, and the course of one fault
 
 Each host is a network namespace, so this section needs root, iproute2 and iptables. It also needs the
-packages of the tests, of which `outcomes` imports none. docs/comparison.md states the settings.
+packages of the tests, of which `outcomes` imports none. docs/under-faults.md states the settings.
 `tests.applications.sentinel` runs real job queues on the same deployments.
 """

@@ -126,7 +126,7 @@ HEAD: Final = """\
 # Commands
 
 This page lists all commands of Redis up to 8.10 and of Valkey up to 9.1, and says whether IronKV supports them. Of Redis's modules, IronKV has
-[JSON](json-and-bloom.md), [search](../ironkv/modules/search/README.md) and [Bloom filters](json-and-bloom.md#remember-items-with-bloom-filters). Their commands are tested against
+[JSON](json-and-bloom.md), [search](../ironkv/modules/search/README.md) and [Bloom filters](json-and-bloom.md#bloom-filters). Their commands are tested against
 recorded replies of Redis. Search (`FT.*`) and shards (`SHARDS`) are [experimental](upgrade.md#experimental-features).
 
 The state *done* means that replies, errors and keyspace events are the same as in Redis 8.4, the version that IronKV reports. We test that against a
