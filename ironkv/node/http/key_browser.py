@@ -40,8 +40,6 @@ Cell = bytes | TruncatedString
 Row = list[Cell]
 ExactNames = Annotated[list[Annotated[bytes, Meta(max_length=NAME_MAX)]], Meta(max_length=2)]
 """Names that the first page includes if they exist, because the pattern `tag[1]` does not match `tag[1]`."""
-LOOKUPS: Final = {b"HSCAN": b"HGET", b"SSCAN": b"SISMEMBER", b"ZSCAN": b"ZSCORE"}
-"""For each command that scans a collection, the command that looks up one of its names."""
 
 
 class KeysRequest(Struct):
@@ -313,9 +311,10 @@ async def _scan_page(run: RunCommand, asked: ValueRequest, form: ConsoleForm, co
 
 async def _exact_rows(run: RunCommand, asked: ValueRequest, form: ConsoleForm) -> list[Row]:
     """Return the rows of those of the exact names that the collection has."""
+    assert form.lookup is not None
     rows: list[Row] = []
     for name in dict.fromkeys(asked.exact):
-        found = (await run([LOOKUPS[form.scan or form.read], asked.key, name])).value
+        found = (await run([form.lookup, asked.key, name])).value
         if isinstance(found, bytes | TruncatedString):
             rows.append([name, found])
         elif found == 1:

@@ -213,7 +213,9 @@ class HashType(CollectionType):
         numbers.HASH_FIELDS: RdbDecoder(_read_table_with_deadlines),
         numbers.HASH_FIELDS_LISTPACK: RdbDecoder(_read_listpack_with_deadlines),
     }
-    console = ConsoleForm(Paging.CURSOR, read=b"HSCAN", length=b"HLEN", cells=2, has_field_ttls=True)
+    console = ConsoleForm(
+        Paging.CURSOR, read=b"HSCAN", length=b"HLEN", lookup=b"HGET", cells=2, has_field_ttls=True
+    )
 
     def arguments(self, value: Hash) -> Iterable[Sequence[bytes]]:
         return zip(value.fields(), value.values(), strict=True)

@@ -79,7 +79,7 @@ class SetType(CollectionType):
         numbers.SET_INTSET: RdbDecoder(_read_intset),
         numbers.SET_LISTPACK: RdbDecoder(_read_listpack, elements_in_listpack),
     }
-    console = ConsoleForm(Paging.CURSOR, read=b"SSCAN", length=b"SCARD")
+    console = ConsoleForm(Paging.CURSOR, read=b"SSCAN", length=b"SCARD", lookup=b"SISMEMBER")
 
     def arguments(self, value: Set) -> Iterable[Sequence[bytes]]:
         return zip(value)

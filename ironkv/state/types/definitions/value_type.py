@@ -86,6 +86,8 @@ class ConsoleForm(NamedTuple):
     """Further arguments of `read` and `read_reversed`, with `Paging.INDEXES`."""
     scan: bytes | None = None
     """Command that replaces `read` while the user filters by a pattern, if `read` cannot filter."""
+    lookup: bytes | None = None
+    """Command that returns the value of one name, or 1 if the name exists. A type with a scan needs it."""
     cells: int = 1
     """Strings of a reply that form one row."""
     write: tuple[bytes, ...] = ()

@@ -126,6 +126,7 @@ class SortedSetType(CollectionType):
         read_reversed=b"ZREVRANGE",
         options=(b"WITHSCORES",),
         scan=b"ZSCAN",
+        lookup=b"ZSCORE",
         cells=2,
     )
 
