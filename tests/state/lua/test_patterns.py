@@ -14,7 +14,7 @@ from tests.state.lua.callers import Echo, run
 ITEMS = [
     "a", "b", ".", "%a", "%d", "%s", "[ab]", "[^a]", "[a-c]", "[%d_]", "%1", "%b()", "%f[%a]", "()", "(", ")",
     "%", "%%", "%.", "x", "-", "[]]", "[^]a]", "[a-]", "[%a-z]", "]", "%W", "$", "^", "[", "%f", "%b", "%bx",
-    "(a)",
+    "(a)", "\0",
 ]  # fmt: skip
 REPEATS_MAX = 2
 """Maximum repeats per pattern. With more, the matcher in C could take too long."""
@@ -69,7 +69,13 @@ def test_patterns_match_as_in_c(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("pattern", "size"), [(b".*:(.*)", 46), (b".*:(.*)", 2_000), (b"^(.-):(%d+)$", 1_000)]
+    ("pattern", "size"),
+    [
+        (b".*:(.*)", 46),
+        (b".*:(.*)", 2_000),
+        (b"^(.-):(%d+)$", 1_000),
+        (b"^(%d*)x(%d*)x(%d*)x([^:]+):(%d+)$", 1_000),
+    ],
 )
 def test_usual_patterns_are_matched_in_c(pattern: bytes, size: int) -> None:
     """The matcher in Lua is thirty times slower. It shows by the kilobytes of its tables."""
