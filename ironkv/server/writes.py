@@ -8,13 +8,14 @@ Some requests, such as scripts, are not logged as they were sent. The leader fir
 private copy-on-write view of the data, and logs their *effects*, which are the resulting writes.
 
 A write that would change nothing, such as RPOP on an empty list, needs no log entry (`server.noops`).
+Neither does a request that only reads although its command can write, such as SORT without STORE.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from ironkv.errors import NotAvailable, ReplyError
+from ironkv.errors import CommandError, NotAvailable, ReplyError
 from ironkv.replication.writes.barriers import Barriers
 from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.resp import replies
@@ -114,6 +115,7 @@ class Writes:
         self._stats = clients.command_stats
         self.admission = admission
         self._barriers = barriers
+        self._reads = reads
         self.user_changes = UserChanges(reads)
         self.noops = Noops(clients.group, reads)
         self.on_draft = ExtensionPoint[DraftItemMaker]("Writes.on_draft")
@@ -165,6 +167,28 @@ class Writes:
         else:
             self.submit_for_draft(client, command, args, may_not_fit=verdict is Undecided.MAY_NOT_FIT)
         return True
+
+    def run_or_read(self, client: Client, command: Command, args: Args) -> bool:
+        """Run a command that writes only with some options (`Command.only_reads`). This is an `Executor`.
+
+        Without those options, the leader answers the request like a read. It is still a write for everything
+        in front of the executor: followers forward it, and CLIENT PAUSE WRITE delays it, as in Redis. A
+        retry after a failover is safe for the same reason as that of a no-op.
+        """
+        if self._may_read(command, args):
+            return self._reads.run(client, command, args)
+        return self.run(client, command, args)
+
+    def _may_read(self, command: Command, args: Args) -> bool:
+        group = self._group
+        # Redis rejects the command by its flags: above maxmemory, and on a replica, as during a migration.
+        if not group.leading or self.admission.space_error is not None or group.keyspace.upstream is not None:
+            return False
+        assert command.only_reads is not None
+        try:
+            return command.only_reads(args)
+        except CommandError:  # `run` replies with the error
+            return False
 
     def _refuse(self, client: Client, command: Command, args: Args, reason: ReplyError | Invalid) -> None:
         if isinstance(reason, Invalid):  # Redis counts this as a failed call, not as a rejected one

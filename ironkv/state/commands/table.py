@@ -213,6 +213,7 @@ class Command(Traits):
         "name",
         "noop_args_min",
         "noop_check",
+        "only_reads",
         "own_traits",
         "route",
         "secrets_from",
@@ -372,6 +373,8 @@ class Command(Traits):
         """WRITE: finds no-op writes (`server.noops`)."""
         self.noop_args_min = NEVER
         """Minimum number of arguments of a no-op write, with the name."""
+        self.only_reads: Callable[[Args], bool] | None = None
+        """WRITE: returns whether a request, such as SORT without STORE, can be answered like a read."""
 
     def wrong_arity(self) -> WrongArity:
         error_text = f"wrong number of arguments for '{self.lower_name}' command"
@@ -548,6 +551,15 @@ def noop_when(name: str, *, minimum: int) -> Callable[[F], F]:
         return check
 
     return enter
+
+
+def read_when(name: str, only_reads: Callable[[Args], bool]) -> None:
+    """Declare for which requests the handler of a WRITE command writes nothing, whatever the data.
+
+    `only_reads` should use the handler's own parser, and may raise CommandError. If it wrongly returned True,
+    the leader would change its data without a log entry.
+    """
+    _named(name).only_reads = only_reads
 
 
 def size_hint_of(*names: str) -> Callable[[SizeHint], SizeHint]:

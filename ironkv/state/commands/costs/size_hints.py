@@ -37,7 +37,7 @@ def _elements(db: Database, key: bytes) -> int:
 
 
 size_hint_of("KEYS")(lambda db, args: db.key_count())
-size_hint_of("HGETALL", "HKEYS", "HVALS", "SMEMBERS", "SORT_RO", "DUMP")(
+size_hint_of("HGETALL", "HKEYS", "HVALS", "SMEMBERS", "SORT", "SORT_RO", "DUMP")(
     lambda db, args: _elements(db, args[1])
 )
 
@@ -54,7 +54,7 @@ def _intersection(db: Database, args: Args) -> int:
 
 @size_hint_of(
     "SDIFF", "SDIFFCARD", "ZDIFF", "SSCAN", "HSCAN", "ZSCAN", "LPOS", "BITCOUNT", "BITPOS", "GEOSEARCH",
-    "GEORADIUS_RO", "GEORADIUSBYMEMBER_RO",
+    "GEORADIUS", "GEORADIUS_RO", "GEORADIUSBYMEMBER", "GEORADIUSBYMEMBER_RO",
 )  # fmt: skip
 def _search(db: Database, args: Args) -> int:
     return min(_union(db, args), SEARCHED_ELEMENTS)

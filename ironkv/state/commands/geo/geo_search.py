@@ -15,7 +15,7 @@ from ironkv.state.commands.arguments import integer, real
 from ironkv.state.commands.geo.geo import point, shown, unit
 from ironkv.state.commands.sorted_sets.ranges import store
 from ironkv.state.commands.sorted_sets.sorted_sets import zset_at
-from ironkv.state.commands.table import ONE_KEY, Args, Route, command
+from ironkv.state.commands.table import ONE_KEY, Args, Route, command, read_when
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types import portable_math
 from ironkv.state.types.geohash import Box, Circle, GeoPoint, Place, Shape, covering, places_of, point_of
@@ -324,6 +324,9 @@ def georadius(db: Database, args: Args, now_ms: int) -> Reply:
     return _run(db, zset_at(db, args[1]), parse_georadius(args), b"georadiusstore")
 
 
+read_when("GEORADIUS", lambda args: parse_georadius(args).destination is None)
+
+
 @command("GEORADIUS_RO", -6, Route.READ, "readonly @geo", keys=ONE_KEY)
 def georadius_ro(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the places within a radius.
@@ -352,6 +355,9 @@ def georadiusbymember(db: Database, args: Args, now_ms: int) -> Reply:
     [COUNT count [ANY]] [ASC | DESC] [STORE key] [STOREDIST key]
     """
     return _run(db, zset_at(db, args[1]), parse_georadiusbymember(args), b"georadiusstore")
+
+
+read_when("GEORADIUSBYMEMBER", lambda args: parse_georadiusbymember(args).destination is None)
 
 
 @command("GEORADIUSBYMEMBER_RO", -5, Route.READ, "readonly @geo", keys=ONE_KEY)
