@@ -26,11 +26,15 @@ _END: Final = 0xFF
 _MANY: Final = 0xFFFF
 _INTEGER_MAX: Final = 20
 """Maximum bytes of an integer's text."""
+_NINE: Final = ord("9")
+"""Highest first byte of that text."""
 
 _TRAILER_LIMITS: Final = (128, 16_383, 2_097_151, 268_435_455)
 """Sizes from which a trailer has one more byte. The last three are one below a power of two, as in Redis."""
 
 _INTEGER_BYTES: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
+_INTEGER_FORMS: Final = [min(each for each in _INTEGER_BYTES.items() if each[1] > full) for full in range(8)]
+"""First byte and size of the shortest encoding of an integer, by the whole bytes that its magnitude fills."""
 
 
 def read(blob: bytes) -> list[bytes]:
@@ -40,17 +44,31 @@ def read(blob: bytes) -> list[bytes]:
     RESTORE could fit into a nearly full node only because of that sharing. After a restart nothing is shared,
     and the data might no longer fit (see `values.unshared`).
     """
+    return [item if isinstance(item, bytes) else b"%d" % item for item in read_typed(blob)]
+
+
+def read_typed(blob: bytes) -> list[bytes | int]:
+    """Decode a listpack into its strings and integers. Raises Corrupt."""
     last = len(blob) - 1
     if last < _HEAD.size or blob[last] != _END or _HEAD.unpack_from(blob)[0] != len(blob):
         raise Corrupt("the size of a listpack does not match its header")
-    items: list[bytes] = []
+    items: list[bytes | int] = []
     at = _HEAD.size
     count = _HEAD.unpack_from(blob)[1]
     for _ in range(last if count == _MANY else count):  # `skip_and_count` relies on the header
         if at >= last:
             break
-        item, end = _element(blob, at)
-        items.append(item)
+        first = blob[at]
+        end = at + 1
+        # The two usual encodings are decoded here, because a call would double their time.
+        if first < 0x80:  # an unsigned integer of 7 bits
+            items.append(first)
+        elif first < 0xC0:  # a string with a length of 6 bits
+            end += first - 0x80
+            items.append(blob[at + 1 : end])
+        else:
+            item, end = _longer_element(blob, at)
+            items.append(item)
         size = end - at
         if size < 128 and end < last and blob[end] == size:  # the usual trailer of one byte
             at = end + 1
@@ -74,21 +92,16 @@ def skip_and_count(source: ByteSource) -> int:
     return size // 2 if count == _MANY else count
 
 
-def _element(blob: bytes, at: int) -> tuple[bytes, int]:
-    """Decode the element at offset `at`, and return it with the offset of its trailer.
+def _longer_element(blob: bytes, at: int) -> tuple[bytes | int, int]:
+    """Decode the element at offset `at`, whose first byte is 0xC0 or more. Also return where its trailer is.
 
     `at` must be before the last byte of `blob`. If the element is truncated, the returned offset lies beyond
     the end of `blob`, which the caller must detect.
     """
     first = blob[at]
-    if first < 0x80:  # an unsigned integer of 7 bits
-        return b"%d" % first, at + 1
-    if first < 0xC0:  # a string with a length of 6 bits
-        end = at + 1 + (first & 0x3F)
-        return blob[at + 1 : end], end
     if first < 0xE0:  # a signed integer of 13 bits
         number = (first & 0x1F) << 8 | blob[at + 1]
-        return b"%d" % (number if number < 1 << 12 else number - (1 << 13)), at + 2
+        return (number if number < 1 << 12 else number - (1 << 13)), at + 2
     if first < 0xF0:  # a string with a length of 12 bits
         end = at + 2 + ((first & 0x0F) << 8 | blob[at + 1])
         return blob[at + 2 : end], end
@@ -99,7 +112,7 @@ def _element(blob: bytes, at: int) -> tuple[bytes, int]:
     if size is None:
         raise Corrupt(f"{first:#04x} is not the first byte of a listpack element")
     end = at + 1 + size
-    return b"%d" % int.from_bytes(blob[at + 1 : end], "little", signed=True), end
+    return int.from_bytes(blob[at + 1 : end], "little", signed=True), end
 
 
 def _backwards(size: int) -> bytes:
@@ -128,11 +141,11 @@ def framed(elements: list[bytes]) -> bytes:
 def element(item: bytes) -> bytes:
     """Encode a string as an element."""
     size = len(item)
-    if size <= _INTEGER_MAX and is_int64(item):
+    if 0 < size <= _INTEGER_MAX and item[0] <= _NINE and is_int64(item):
         return number(int(item))
     if size < 1 << 6:
-        encoded = bytes((0x80 | size,)) + item
-    elif size < 1 << 12:
+        return b"%c%b%c" % (0x80 | size, item, size + 1)
+    if size < 1 << 12:
         encoded = (0xE000 | size).to_bytes(2, "big") + item
     else:
         encoded = b"\xf0" + size.to_bytes(4, "little") + item
@@ -145,9 +158,5 @@ def number(value: int) -> bytes:
         return bytes((value, 1))
     if -(1 << 12) <= value < 1 << 12:
         return (0xC000 | value & 0x1FFF).to_bytes(2, "big") + b"\x02"
-    kind, size = next(
-        (kind, size)
-        for kind, size in _INTEGER_BYTES.items()
-        if -(1 << 8 * size - 1) <= value < 1 << 8 * size - 1
-    )
+    kind, size = _INTEGER_FORMS[(~value if value < 0 else value).bit_length() // 8]
     return bytes((kind,)) + value.to_bytes(size, "little", signed=True) + bytes((size + 1,))

@@ -15,7 +15,7 @@ fields, the field names, and 0. Each entry then has these elements:
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from ironkv.state.integers import is_int64
@@ -23,7 +23,7 @@ from ironkv.state.rdb.formats import listpack
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.rdb.formats.writer import INT64, length, string
-from ironkv.state.types.stream_blocks import HALF_MAX, Block, Entries, Id, id_of, signed
+from ironkv.state.types.stream_blocks import HALF_MAX, Block, Entries, Id, id_of, packed_entries, signed
 from ironkv.state.types.stream_groups import ConsumerGroup, PendingRow
 from ironkv.state.types.streams import Stream
 
@@ -181,58 +181,71 @@ def _blocks(source: ByteSource) -> list[Block]:
 
 
 def _read_block(key: Id, blob: bytes) -> Block:
-    items = iter(listpack.read(blob))
+    items = listpack.read_typed(blob)
     try:
-        count = _number(items)
-        deleted = _number(items)
-        block = Block(key, _words(items, _number(items)))
-        if _number(items) != 0:
-            raise Corrupt("the master entry of a stream block has no end marker")
-        for _ in range(count + deleted):
-            deleted -= _read_entry(items, block)
-    except StopIteration:
+        return _block_of(key, items, len(blob))
+    except IndexError:
         raise Corrupt("a stream block is truncated") from None
-    if deleted or next(items, None) is not None:
+
+
+def _block_of(key: Id, items: list[bytes | int], size: int) -> Block:
+    """Build a block from the elements of its listpack of `size` bytes. Raises Corrupt and IndexError."""
+    count, deleted = _number(items[0]), _number(items[1])
+    fields = _words(items, 3, _number(items[2]))
+    at = 3 + len(fields)
+    if _number(items[at]) != 0:
+        raise Corrupt("the master entry of a stream block has no end marker")
+    at += 1
+    key_ms, key_sequence = key >> 64, key & HALF_MAX
+    top = key - 1
+    taken = max(count + deleted, 0)
+    all_ms, sequences, contents = [], [], []
+    for _ in range(taken):
+        flags, ms, sequence = items[at], items[at + 1], items[at + 2]
+        if not (type(flags) is int and type(ms) is int and type(sequence) is int):
+            flags, ms, sequence = _number(flags), _number(ms), _number(sequence)
+        stored: Sequence[bytes | None]
+        if flags & _SAME_FIELDS:
+            stored = _words(items, at + 3, len(fields))
+            elements = 3 + len(stored)
+        else:
+            words = _words(items, at + 4, 2 * _number(items[at + 3]))
+            stored = words[1::2] if words[::2] == fields else [None, *words]
+            elements = 4 + len(words)
+        at += elements + 1
+        if items[at - 1] != elements and _number(items[at - 1]) != elements:
+            raise Corrupt("the number of elements of a stream entry does not match its trailer")
+        # Both numbers are signed distances from the block's key, and the sums wrap around as they do in C.
+        ms = (ms + key_ms) & HALF_MAX
+        sequence = (sequence + key_sequence) & HALF_MAX
+        if (id_ := ms << 64 | sequence) <= top:
+            raise Corrupt("the entries of a stream are not in ascending order")
+        top = id_
+        if not flags & _DELETED:
+            all_ms.append(ms)
+            sequences.append(sequence)
+            contents.append(stored)
+    if deleted != taken - len(contents) or at != len(items):
         raise Corrupt("the number of entries of a stream block does not match its header")
-    block.size = len(blob)
-    return block
+    top = max(top, key)
+    ids = key_ms, key_sequence, top >> 64, top & HALF_MAX
+    return Block.from_parts(*ids, taken, size, fields, all_ms, sequences, packed_entries(contents, size))
 
 
-def _read_entry(items: Iterator[bytes], block: Block) -> bool:
-    """Read the next entry into the block. Return whether it is a deleted one."""
-    flags = _number(items)
-    ms = _number(items)
-    sequence = _number(items)
-    # Both numbers are signed distances from the block's key, and the sums wrap around as they do in C.
-    id_ = id_of((ms + (block.key >> 64)) & HALF_MAX, (sequence + (block.key & HALF_MAX)) & HALF_MAX)
-    if flags & _SAME_FIELDS:
-        values = _words(items, len(block.fields))
-        words = [word for pair in zip(block.fields, values, strict=True) for word in pair]
-        elements = 3 + len(values)
-    else:
-        words = _words(items, 2 * _number(items))
-        elements = 4 + len(words)
-    if _number(items) != elements:
-        raise Corrupt("the number of elements of a stream entry does not match its trailer")
-    if id_ < block.key or (id_ <= block.top and block.taken):
-        raise Corrupt("the entries of a stream are not in ascending order")
-    block.add(id_, words)
-    if flags & _DELETED:
-        block.drop(len(block) - 1, len(block))
-    return bool(flags & _DELETED)
-
-
-def _number(items: Iterator[bytes]) -> int:
-    item = next(items)
-    if not is_int64(item):
+def _number(item: bytes | int) -> int:
+    if isinstance(item, bytes) and not is_int64(item):
         raise Corrupt(f"{item[:40]!r} in a stream block must be a number")
     return int(item)
 
 
-def _words(items: Iterator[bytes], count: int) -> list[bytes]:
+def _words(items: list[bytes | int], start: int, count: int) -> list[bytes]:
+    """Return `count` items as strings. Raises Corrupt, and IndexError if there are fewer."""
     if count < 0:
         raise Corrupt("a stream block has a negative number of fields")
-    return [next(items) for _ in range(count)]
+    words = [item if isinstance(item, bytes) else b"%d" % item for item in items[start : start + count]]
+    if len(words) < count:
+        raise IndexError
+    return words
 
 
 def _read_group(source: ByteSource, kind: int, group: ConsumerGroup) -> None:
