@@ -7,7 +7,9 @@ from unittest import mock
 import pytest
 
 from ironkv.features.memory import machine_memory
+from ironkv.state.commands.costs.model import WORD_BYTES
 from ironkv.state.commands.costs.write_meter import WriteMeter
+from ironkv.state.commands.table import TABLE
 from tests.node.virtual import Client, Maker
 
 ONCE = """
@@ -106,3 +108,29 @@ def test_hyperloglogs_that_become_dense_need_room(
     client.node.cluster.advance(50)
     reply = client.take()[-1]
     assert reply == [1] * 100 if fits else "OOM" in reply
+
+
+@pytest.mark.parametrize(
+    ("line", "count"),
+    [
+        ("SET k v", 0), ("HSET k f v", 0), ("RPUSH k 1 a", 0), ("SADD k 1 2", 0), ("SADD k a", 0),
+        ("ZADD k 1 a", 0), ("SETRANGE k 20000 v", 1), ("XADD k 1 f v", 1), ("JSON.SET k $ 1", 1),
+    ],
+)  # fmt: skip
+def test_restore_of_a_short_payload_runs_once(client: Client, line: str, count: int) -> None:
+    dumped = client.ask(line, "DUMP k")[1]
+    with mock.patch.object(WriteMeter, "run", autospec=True, side_effect=WriteMeter.run) as run:
+        assert client.call(b"RESTORE", b"copy", b"0", dumped) == b"OK"
+    assert run.call_count == count
+    assert client.ask("DUMP copy") == [dumped]
+
+
+def test_restore_is_charged_for_what_its_payload_holds(client: Client) -> None:
+    def small_form(dumped: bytes):
+        return TABLE[b"RESTORE"].small_form(None, [b"RESTORE", b"k", b"0", dumped])
+
+    assert small_form(client.ask("DUMP long")[0]).memory >= 2_000 * WORD_BYTES
+    compressed = b"\0\xc3\x05\x41\x09" + b"\0a\xe0\xff\0"  # a string of 265 times `a`
+    assert small_form(compressed + bytes(10)) is None
+    for damaged in b"", b"\x10", b"\x10\x3f" + bytes(10):
+        assert client.call(b"RESTORE", b"k", b"0", damaged).startswith("-ERR DUMP payload")

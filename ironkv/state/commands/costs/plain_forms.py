@@ -23,6 +23,8 @@ from ironkv.state.commands.streams.stream_claims import parse_xautoclaim
 from ironkv.state.commands.streams.stream_reads import parse_read
 from ironkv.state.commands.table import Args, cost_of_arguments, dry_run_when, small_form_of
 from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.rdb.extent import extent
+from ironkv.state.rdb.formats import numbers
 from ironkv.state.types.hyperloglog import DENSE_SIZE
 from ironkv.state.types.stream_blocks import ACKNOWLEDGED, DELETE_REFERENCES
 from ironkv.state.types.stream_groups import PENDING_BYTES
@@ -39,6 +41,13 @@ NEARLY_DENSE: Final = 3 * DENSE_SIZE // WORD_BYTES
 
 An element adds at most 3 bytes. So a shorter HyperLogLog needs so many that their own charge covers it.
 """
+SHORT_PAYLOAD: Final = 16 << 10
+"""Bytes of an uncompressed payload up to which RESTORE needs no dry run."""
+_PLAIN_KINDS: Final = frozenset({
+    numbers.STRING, numbers.LIST, numbers.LIST_QUICKLIST_2, numbers.SET, numbers.SET_INTSET,
+    numbers.SET_LISTPACK, numbers.ZSET_2, numbers.ZSET_LISTPACK, numbers.HASH, numbers.HASH_LISTPACK,
+})  # fmt: skip
+"""Types of such payloads. Streams and the types of modules have limits that only the dry run checks."""
 SLOTS_NS: Final = 1_000_000
 """Work for a pass over all slots of a database."""
 
@@ -102,6 +111,16 @@ def _dense_registers(db: Database, args: Args) -> Cost:
     if length + NEARLY_DENSE < db.keyspace.tables.encoding_limits.hyperloglog_bytes:
         return FREE
     return Cost(0, max(DENSE_SIZE - length, 0))
+
+
+@small_form_of("RESTORE")
+def _short_payload(db: Database, args: Args) -> Cost | None:
+    """Return the memory of the elements of a short payload. An import sends millions of those."""
+    payload = args[3]
+    if not (0 < len(payload) <= SHORT_PAYLOAD and payload[0] in _PLAIN_KINDS):
+        return None
+    _, elements, compressed = extent(payload)
+    return None if compressed else Cost(0, WORD_BYTES * elements)
 
 
 @small_form_of("LREM", "LINSERT")
