@@ -1,4 +1,4 @@
-"""Commands: CPU time of every data command on one node, beside redis-server with fsync.
+"""Commands: CPU time of every data command on one node, also through a proxy, beside redis-server with fsync.
 
 Each request of `bench/commands.txt` is measured on small and on large values, from 50 connections without a
 pipeline. A request *grows* if the large values multiply its time, while they hardly change that of Redis.
@@ -7,13 +7,13 @@ pipeline. A request *grows* if the large values multiply its time, while they ha
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 from random import Random
 from statistics import median
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from bench.cost import Server
 from bench.driver import Driver, Request, chunk_of
@@ -26,6 +26,8 @@ SIZES: Final = {"small": (10, 2), "large": (5_000, 100)}
 """Elements of a value, and repetitions of the arguments that a request may repeat."""
 STRING_BYTES: Final = 20
 """Bytes of a string for each element of a collection."""
+PAYLOADS: Final = {"PAYLOAD": "hash", "STREAM_PAYLOAD": "stream"}
+"""Word of a request -> the key whose DUMP takes its place."""
 CONNECTIONS: Final = 50
 ROUND_US: Final = 20_000
 """CPU time of the node above which a round has fewer requests than connections."""
@@ -46,20 +48,33 @@ class Case(NamedTuple):
     """Name of the documented exception that allows it a cliff, if there is one."""
 
 
+class Times(NamedTuple):
+    """CPU time of a request in µs."""
+
+    own: float
+    redis: float
+    proxied: float
+    """Time of the proxy and its node together."""
+
+
 @dataclass(slots=True)
 class Result:
-    """CPU time of a case in µs: (IronKV, Redis) by size."""
+    """CPU time of a case by size."""
 
     case: Case
-    us: dict[str, tuple[float, float]]
+    us: dict[str, Times]
 
     @property
     def worst(self) -> float:
-        return max(own / its for own, its in self.us.values())
+        return max(each.own / each.redis for each in self.us.values())
+
+    @property
+    def worst_proxied(self) -> float:
+        return max(each.proxied / each.redis for each in self.us.values())
 
     @property
     def grows(self) -> bool:
-        own, its = (large / small for small, large in zip(*self.us.values(), strict=True))
+        own, its, _ = (large / small for small, large in zip(*self.us.values(), strict=True))
         return own > GROWTH_MAX * its and its < 1.5 and "[" not in self.case.request
 
     @property
@@ -105,6 +120,7 @@ def values_of(size: int) -> dict[str, list[Request]]:
         "hll2": [("PFADD", "hll2", *others)],
         "hash": [("HSET", "hash", *(word for each in members for word in (each, 1)))],
         "list": [("RPUSH", "list", *members)],
+        "numbers": [("RPUSH", "numbers", *(n * 7_919 % size for n in numbers))],
         "set": [("SADD", "set", *members)],
         "set2": [("SADD", "set2", *others)],
         "few": [("SADD", "few", *members[:5])],
@@ -120,7 +136,12 @@ def values_of(size: int) -> dict[str, list[Request]]:
     }
 
 
-def request_of(text: str, number: int, size: tuple[int, int], payload: bytes) -> Request:
+def payloads_of(client: Client) -> dict[str, Any]:
+    """Return the payloads for `request_of`, from a server that has the values."""
+    return {word: client.call("DUMP", key) for word, key in PAYLOADS.items()}
+
+
+def request_of(text: str, number: int, size: tuple[int, int], payloads: Mapping[str, bytes]) -> Request:
     """Return request `number` of a case. The head of `bench/commands.txt` explains the notation."""
     elements, repeats = size
     head, _, rest = text.partition(" [ ")
@@ -131,12 +152,12 @@ def request_of(text: str, number: int, size: tuple[int, int], payload: bytes) ->
             unique = number * repeats + step
             names = {"i": unique, "m": f"m{unique * 37 % elements:05}", "id": unique % elements + 1}
             filled = part.format(**names, n=repeats, size=elements, half=elements // 2)
-            words += (payload if word == "PAYLOAD" else word for word in filled.split())
+            words += (payloads.get(word, word) for word in filled.split())
     return words
 
 
 class _Bench:
-    """Both servers, with the values of one size."""
+    """The servers in the order of `Times`, with the values of one size."""
 
     def __init__(self, servers: list[Server], drivers: list[Driver], size: str) -> None:
         self._servers = servers
@@ -148,39 +169,38 @@ class _Bench:
         self._send([("COPY", key, key, "DB", 1) for key in values])
         self._send([("SET", f"key:{n}", n) for n in range(SIZES[size][0])])
         with Client("127.0.0.1", servers[1].port, timeout=60) as client:
-            self._payload = client.call("DUMP", "hash")
+            self._payloads = payloads_of(client)
 
     def _send(self, requests: list[Request]) -> None:
         for driver in self._drivers:
             driver.run([chunk_of(requests)])
 
-    def measure(self, case: Case) -> tuple[float, float]:
+    def measure(self, case: Case) -> Times:
         """Return the µs for a request in each server. Two requests before the round determine its size."""
-        first_us, _ = self._round(case, range(2))
+        first_us = self._round(case, range(2)).own
         end = 2 + max(2, min(CONNECTIONS, int(ROUND_US / first_us)))
-        own, its = self._round(case, range(2, end))
+        times = self._round(case, range(2, end))
         used = [key for key in self._keys if key in case.request.split()]
         self._send([("SELECT", 1), *(("COPY", key, key, "DB", 0, "REPLACE") for key in used), ("SELECT", 0)])
         self._send([("DEL", "new", *(f"new:{n}" for n in range(end * SIZES[self._size][1])))])
-        return own, its
+        return times
 
-    def _round(self, case: Case, numbers: range) -> list[float]:
-        assert isinstance(self._payload, bytes)
+    def _round(self, case: Case, numbers: range) -> Times:
         if case.before:
             self._send(
                 [
-                    request_of(text, n, SIZES[self._size], self._payload)
+                    request_of(text, n, SIZES[self._size], self._payloads)
                     for n in numbers
                     for text in case.before
                 ]
             )
-        load = [chunk_of([request_of(case.request, n, SIZES[self._size], self._payload)]) for n in numbers]
+        load = [chunk_of([request_of(case.request, n, SIZES[self._size], self._payloads)]) for n in numbers]
         times = []
         for server, driver in zip(self._servers, self._drivers, strict=True):
             before = server.cpu_us()
             driver.run(load)
             times.append(max(server.cpu_us() - before, 1.0) / len(load))
-        return times
+        return Times(*times)
 
 
 def _measure_size(bench: _Bench, results: list[Result], size: str, rounds: int) -> None:
@@ -190,8 +210,7 @@ def _measure_size(bench: _Bench, results: list[Result], size: str, rounds: int) 
     """
     times = [[bench.measure(result.case) for result in results] for _ in range(ROUNDS_FACTOR * rounds)]
     for result, of_case in zip(results, zip(*times, strict=True), strict=True):
-        own_us, its_us = map(median, zip(*of_case, strict=True))
-        result.us[size] = own_us, its_us
+        result.us[size] = Times(*map(median, zip(*of_case, strict=True)))
 
 
 def measure(
@@ -201,6 +220,8 @@ def measure(
     with (
         testing.Server(parent=parent) as node,
         redis(parent, *FSYNC_ALWAYS) as other,
+        testing.Cluster(1, parent=parent) as behind_proxy,
+        Driver(behind_proxy.proxy().port, CONNECTIONS) as proxied,
         Driver(node.port, CONNECTIONS) as own,
         Driver(other.port(), CONNECTIONS) as its,
         Client("127.0.0.1", other.port(), timeout=60) as client,
@@ -210,10 +231,16 @@ def measure(
             name = case.request.split()[0]
             if is_wanted(name) and client.call("COMMAND", "INFO", name) != [None]:
                 results.append(Result(case, {}))
-        servers = [Server(node.port, [node.start().pid]), Server(other.port(), [other.process])]
+        proxy, process = behind_proxy.proxy(), behind_proxy.nodes[0].process()
+        assert process is not None
+        servers = [
+            Server(node.port, [node.start().pid]),
+            Server(other.port(), [other.process]),
+            Server(proxy.port, [proxy.child.pid, process.pid]),
+        ]
         for size in SIZES:
             log(f"{len(results)} requests on {size} values")
-            bench = _Bench(servers, [own, its], size)
+            bench = _Bench(servers, [own, its, proxied], size)
             _measure_size(bench, results, size, rounds)
     return sorted(results, key=lambda result: -result.worst)
 
@@ -225,11 +252,12 @@ def goals(results: list[Result]) -> list[tuple[Goal, float]]:
 
 def answers(results: list[Result]) -> tuple[list[str], list[list[str]]]:
     """Return the heads and the rows of the table."""
-    return ["µs for a request: IronKV / redis", *SIZES, "worst ratio", ""], [
+    return ["µs for a request: IronKV / with proxy / redis", *SIZES, "worst ratio", "with proxy", ""], [
         [
             each.case.request,
-            *(f"{own:,.0f} / {its:,.0f}" for own, its in each.us.values()),
+            *(f"{own:,.0f} / {proxied:,.0f} / {its:,.0f}" for own, its, proxied in each.us.values()),
             f"{each.worst:.1f}",
+            f"{each.worst_proxied:.1f}",
             ", ".join(filter(None, ["grows" * each.grows, each.case.exception * each.is_cliff])),
         ]
         for each in results

@@ -14,7 +14,7 @@ from itertools import chain, count
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from bench.commands import Case, cases, request_of, values_of
+from bench.commands import Case, cases, payloads_of, request_of, values_of
 from bench.cost import Server
 from bench.driver import Driver, Request, chunk_of
 from bench.goals import Goal
@@ -95,7 +95,7 @@ class _Bench:
             with Driver(server.port, 1) as driver:
                 driver.run(chunk_of(requests[at : at + 2_000]) for at in range(0, len(requests), 2_000))
             self._ask(("SELECT", index))
-            self._payloads.append(self._ask(("DUMP", "hash")))
+            self._payloads.append(payloads_of(client))
 
     def _ask(self, request: Request) -> object:
         self._client.send_raw(chunk_of([request]).data)
@@ -143,7 +143,7 @@ def _benches(parent: Path) -> Iterator[tuple[_Bench, _Bench]]:
 
 def _compare(own: _Bench, its: _Bench, case: Case, numbers: Iterator[range]) -> Iterator[Result]:
     """Yield the results alone and in a script, unless the request grows in Redis."""
-    for is_scripted in False, True:
+    for is_scripted in (False,) if case.request.startswith("EVAL") else (False, True):
         result = _attempt(own, its, case, is_scripted, next(numbers))
         if result is None:
             return

@@ -46,10 +46,7 @@ NOT_MEASURED = {"FLUSHALL", "FLUSHDB", "PFDEBUG", "SCRIPT|SHOW", "OBJECT|FREQ", 
 def test_every_data_command_is_measured() -> None:
     measured = {
         find(
-            [
-                str(word).encode()
-                for word in commands.request_of(case.request, 0, commands.SIZES["small"], b"")
-            ]
+            [str(word).encode() for word in commands.request_of(case.request, 0, commands.SIZES["small"], {})]
         ).name
         for case in commands.cases()
     }
@@ -61,7 +58,7 @@ def test_every_data_command_is_measured() -> None:
 def test_every_option_is_measured() -> None:
     words: dict[str, set[str]] = {}
     for case in commands.cases(with_options=True):
-        request = [str(word).upper() for word in commands.request_of(case.request, 0, (10, 2), b"")]
+        request = [str(word).upper() for word in commands.request_of(case.request, 0, (10, 2), {})]
         words.setdefault(find([word.encode() for word in request]).name, set()).update(request)
     missing = [
         (name, token)

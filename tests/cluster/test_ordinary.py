@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from bench.commands import Case, cases, request_of, values_of
+from bench.commands import Case, cases, payloads_of, request_of, values_of
 from bench.driver import Request, chunk_of
 from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
@@ -26,7 +26,7 @@ SIZES = (10, 1_000, 100_000)
 CALLS = 2_000
 VISITS_ALL = re.compile(
     r"[SZ](DIFF|INTER|UNION)|GEO(RADIUS|SEARCH)|SORT|BIT(COUNT|OP)|L(INSERT|POS|REM|CS)|H(GETALL|KEYS|VALS)"
-    r"|SMEMBERS|COPY|DUMP|RESTORE|KEYS|DIGEST|GET(EX)? string|.* 0 -1$"
+    r"|SMEMBERS|COPY|DUMP|RESTORE|KEYS|DIGEST|GET(EX)? string|.* (0 -1|- \+)$"
 )
 """Requests that are not cheap on a large key, in Redis either. They are sent less often there."""
 
@@ -120,19 +120,19 @@ def test_short_ranges_of_a_long_list_share_entries(client: Client) -> None:
     assert last_index() - before <= 4
 
 
-def calls_of(case: Case, size: int, payload: bytes) -> list[Request]:
+def calls_of(case: Case, size: int, payloads: dict[str, bytes]) -> list[Request]:
     count = max(1, CALLS * 10 // size) if VISITS_ALL.match(case.request) else CALLS
     texts = *case.before, case.request
-    return [request_of(text, number, (size, 2), payload) for number in range(count) for text in texts]
+    return [request_of(text, number, (size, 2), payloads) for number in range(count) for text in texts]
 
 
 def check_transactions(client: Client, chosen: Sequence[Case], size: int) -> None:
     keys = store_values(client, size)
     assert not errors_of(client, [("COPY", key, f"original:{key}") for key in keys])
-    payload: Any = client.call("DUMP", "hash")
+    payloads = payloads_of(client)
     failures = {}
     for case in chosen:
-        calls = calls_of(case, size, payload)
+        calls = calls_of(case, size, payloads)
         if errors := errors_of(client, transaction(calls)):
             failures[case.request] = min(errors)
         if find([str(word).encode() for word in calls[0]]).route is WRITE:
