@@ -196,11 +196,20 @@ def _log(node: DataSource, options: argparse.Namespace) -> None:
     history = None
     if (name := options.keys if options.key is None else options.key) is not None:
         history = KeyHistory(_as_bytes(name), is_pattern=options.key is None)
-    selected: Iterable[_SelectedEntry] = _select(read(first, last), history, options.db)
-    if options.tail and _is_filtered(options):
-        selected = deque(selected, options.tail)
-    for entry in selected:
-        _print_entry(entry, options.format, is_committed=entry.number <= node.committed)
+    with output.progress_of_output(options.quiet) as report:
+        entries = _with_progress(read(first, last), min(last, node.last), report)
+        selected: Iterable[_SelectedEntry] = _select(entries, history, options.db)
+        if options.tail and _is_filtered(options):
+            selected = deque(selected, options.tail)
+        for entry in selected:
+            _print_entry(entry, options.format, is_committed=entry.number <= node.committed)
+
+
+def _with_progress(entries: Iterable[Entry], last: int, report: output.Report) -> Iterator[Entry]:
+    for done, entry in enumerate(entries):
+        total = done + 1 + max(last - entry.index, 0)
+        report(f"reading the log: entry {entry.index:,} of {last:,}", done / total)
+        yield entry
 
 
 def _select(
@@ -296,9 +305,11 @@ def _state(source: DataSource, options: argparse.Namespace) -> None:
             for each in TABLES:
                 for command in each.as_commands(machine.keyspace.tables.contents(each)):
                     sys.stdout.buffer.write(encode(command))
-        _as_commands(key_listing.keys(machine.keyspace, options.db, pattern))
+        with output.progress_of_output(options.quiet) as report:
+            _as_commands(key_listing.keys(machine.keyspace, options.db, pattern, report))
     elif options.keys is not None or options.format == "csv":
-        _keys(key_listing.keys(machine.keyspace, options.db, pattern), options)
+        with output.progress_of_output(options.quiet) as report:
+            _keys(key_listing.keys(machine.keyspace, options.db, pattern, report), options)
     else:
         _overview(source, machine, options)
 
@@ -405,7 +416,8 @@ def _parts(value: Any, maximum: int) -> Iterator[list[str]]:
 
 
 def _overview(source: DataSource, machine: StateMachine, options: argparse.Namespace) -> None:
-    facts = overview(source, machine)
+    with output.progress(options.quiet) as report:
+        facts = overview(source, machine, report)
     if options.format == "json":
         as_json(facts)
         return
@@ -454,7 +466,7 @@ def _overview(source: DataSource, machine: StateMachine, options: argparse.Names
             output.report(listing.tables[name](facts[name]))
 
 
-def overview(source: DataSource, machine: StateMachine) -> dict[str, Any]:
+def overview(source: DataSource, machine: StateMachine, report: output.Report) -> dict[str, Any]:
     """Return the sections of the overview (the files, the snapshots and the state), ready for JSON."""
     return {
         **source.describe(machine),
@@ -466,18 +478,18 @@ def overview(source: DataSource, machine: StateMachine) -> dict[str, Any]:
             }
             for each in source.manifests
         ],
-        "state": _census(machine),
+        "state": _census(machine, report),
     }  # fmt: skip
 
 
-def _census(machine: StateMachine) -> dict[str, Any]:
+def _census(machine: StateMachine, report: output.Report) -> dict[str, Any]:
     """Count the keys by database and type, and find the biggest keys, in one pass."""
     counts: Counter[tuple[int, str]] = Counter()
     elements: Counter[tuple[int, str]] = Counter()
     sizes: Counter[tuple[int, str]] = Counter()
     biggest: list[tuple[int, int, dict[str, Any]]] = []
     mortal = 0
-    for number, key in enumerate(key_listing.keys(machine.keyspace)):
+    for number, key in enumerate(key_listing.keys(machine.keyspace, report=report)):
         kind = (key.database, key.type)
         weight = key.bytes
         counts[kind] += 1

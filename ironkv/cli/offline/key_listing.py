@@ -9,7 +9,7 @@ from itertools import compress
 from math import isfinite
 from typing import Any, Final, NamedTuple
 
-from ironkv.cli.output import quoted, shown
+from ironkv.cli.output import Report, quoted, shown
 from ironkv.resp.doubles import format_float
 from ironkv.state.commands.patterns import matcher
 from ironkv.state.keyspace.keyspace import Keyspace
@@ -20,6 +20,8 @@ from ironkv.state.types.values import Value, encoding, type_name
 
 NAMES_MAX: Final = 100
 """Maximum number of keys that a message lists."""
+REPORT_KEYS: Final = 100
+"""Keys between two reports of the progress."""
 
 
 class KeyName(NamedTuple):
@@ -89,17 +91,24 @@ def _item_weight(item: Any) -> int:
     return sum(map(_item_weight, item)) if isinstance(item, list | tuple) else 8
 
 
-def keys(keyspace: Keyspace, database: int | None = None, pattern: bytes = b"*") -> Iterator[Key]:
+def keys(
+    keyspace: Keyspace, database: int | None = None, pattern: bytes = b"*", report: Report | None = None
+) -> Iterator[Key]:
     """Yield the keys that match a glob pattern and have not expired, by database and in the order of SCAN.
 
-    On a shard, keys in slots that the shard does not own are left out.
+    On a shard, keys in slots that the shard does not own are left out. The progress counts all keys that are
+    examined, because few of them may match.
     """
     matches = matcher(pattern)
-    for db in keyspace.used():
-        if database is not None and db.index != database:
-            continue
+    databases = [db for db in keyspace.used() if database in (None, db.index)]
+    total = sum(db.key_count() for db in databases)
+    examined = 0
+    for db in databases:
         for slot in compress(range(len(db.values)), db.owned):
             for name in db.live(slot) if db.values[slot] else ():
+                if report is not None and examined % REPORT_KEYS == 0:
+                    report(f"reading keys: {examined:,} of {total:,}", examined / total)
+                examined += 1
                 if pattern == b"*" or matches(name):
                     yield Key(db.index, name, db.find(name), db.deadline(name))
 
