@@ -77,6 +77,8 @@ def serve(arguments: Sequence[str], program: str) -> int:
     )
     if settings.ignored:
         logging.warning("these directives have no effect in IronKV: %s", " ".join(settings.ignored))
+    for remark in settings.remarks:
+        logging.warning("%s", remark)
     if settings.log.file and "daemonize" in settings.ignored:  # without any output, it would seem to hang
         print(
             f"{program}: running in the foreground, because IronKV ignores `daemonize`. "

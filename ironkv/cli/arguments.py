@@ -10,12 +10,13 @@ import re
 import sys
 import textwrap
 from collections.abc import Callable, Iterable, Sequence
-from datetime import UTC, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn, TypeAlias
 
 from ironkv import exit_status
 from ironkv.system.redaction import without_secrets
+from ironkv.system.user_input import InputError, expanded, expanded_in, without_line_break
 from ironkv.version import full_version
 
 if TYPE_CHECKING:
@@ -194,20 +195,36 @@ class UnixMs(int):
     """A time in Unix ms, in an argument that could also have been a log index."""
 
 
-def index_or_time(text: str) -> int:
+TIME_FORMS: Final = (
+    "a time such as 10:15, 10:15:30.5, '2026-11-23 10:15' or 2026-11-23T10:15:00Z, which is local unless it "
+    "ends with Z or an offset such as +01:00, a date such as 2026-11-23 for its 00:00, or Unix milliseconds"
+)
+_time_of = re.compile(
+    r"(?:(\d{4}-\d\d-\d\d)[T ])?(\d\d?:\d\d(?::\d\d(?:\.\d{1,9})?)?(?:Z|[+-]\d\d:[0-5]\d)?)", re.ASCII
+).fullmatch
+"""`fromisoformat` alone accepts more: it reads `14.01` as 14:00, and the end of `10-15` as a time zone."""
+
+
+def index_or_time(text: str, indexes: str = "a log index such as 4711") -> int:
     """Parse a log index such as `4711`, or a time such as `2026-11-23T10:15:00Z`.
 
     A time is returned as a `UnixMs`, the integer type for milliseconds since 1970. A number of 10^11 or more
     is taken as such a time, too. A time of day, such as `01:52` or `01:52:10Z`, is the last such moment.
+    `indexes` describes the other accepted forms, for the message about an invalid text.
     """
-    if text.isdecimal() and text.isascii():
+    if re.fullmatch("[0-9]{1,19}", text):
         return int(text) if int(text) < 10**11 else UnixMs(min(int(text), (1 << 62) - 1))
     try:
-        since_epoch = _moment(text).astimezone(UTC) - datetime.fromtimestamp(0, UTC)
+        moment = _moment(text)
+        is_ambiguous = moment.replace(fold=0).timestamp() != moment.replace(fold=1).timestamp()
+        since_epoch = moment.astimezone(UTC) - datetime.fromtimestamp(0, UTC)
     except (ValueError, OverflowError):
+        raise argparse.ArgumentTypeError(f"must be {indexes}, {TIME_FORMS}") from None
+    if is_ambiguous:
         raise argparse.ArgumentTypeError(
-            "must be a log index, or a time such as 10:15 or 2026-11-23T10:15:00Z"
-        ) from None
+            "the clocks were changed at this local time, so it exists twice or not at all: add Z or an "
+            "offset such as +01:00"
+        )
     return UnixMs(since_epoch // timedelta(milliseconds=1))  # a float could lose a millisecond
 
 
@@ -222,25 +239,25 @@ def log_point(text: str) -> int:
 
     Text that could be both, such as `10:15`, is a time of day.
     """
-    try:
-        return index_or_time(text)
-    except argparse.ArgumentTypeError:
-        found = re.fullmatch(r"([0-9]{1,11}):([1-9][0-9]{0,6})", text)
-    if found is None:
-        raise argparse.ArgumentTypeError(
-            "must be a log index such as 4711, 4711:5 for its fifth command, or a time such as 10:15 or "
-            "2026-11-23T10:15:00Z"
-        )
+    found = re.fullmatch(r"([0-9]{1,11}):([1-9][0-9]{0,6})", text)
+    if found is None or re.fullmatch("([01]?[0-9]|2[0-3]):[0-5][0-9]", text):
+        return index_or_time(text, "a log index such as 4711, 4711:5 for its fifth command")
     point = WithinEntry(found[1])
     point.position = int(found[2])
     return point
 
 
 def _moment(text: str) -> datetime:
-    """Parse a time, whose date may be missing. Raises ValueError."""
-    if not re.match("[0-9]{1,2}:", text):
+    """Parse a time, whose date may be missing, or a date alone. Raises ValueError."""
+    if re.fullmatch(r"\d{4}-\d\d-\d\d", text):
         return datetime.fromisoformat(text)
-    of_day = time.fromisoformat(f"0{text}" if text[1] == ":" else text)
+    found = _time_of(text)
+    if found is None:
+        raise ValueError(text)
+    day, clock = found.groups()
+    of_day = time.fromisoformat(f"0{clock}" if clock[1] == ":" else clock)
+    if day:
+        return datetime.combine(date.fromisoformat(day), of_day)
     now = datetime.now(of_day.tzinfo)
     moment = datetime.combine(now.date(), of_day)
     return moment if moment <= now else moment - timedelta(days=1)
@@ -278,7 +295,22 @@ def path(text: str) -> Path:
     """Check the name of a file or directory. Path("") would be the working directory."""
     if not text or "\0" in text:
         raise argparse.ArgumentTypeError("must be a path")
-    return Path(text)
+    return Path(file_name(text))
+
+
+def file_name(text: str) -> str:
+    """Check a path that stays a string, and may be empty."""
+    try:
+        return expanded(text)
+    except InputError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def password(text: str) -> str:
+    try:
+        return without_line_break(text, "the password")
+    except InputError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def path_or_stream(text: str) -> Path | None:
@@ -335,7 +367,9 @@ class NodeDirectories(argparse.Action):
         nodes: dict[str, Path] = getattr(options, self.dest) or {}
         node, _, directory = str(text).partition("=")
         try:
-            node, new = name(node), path(directory)
+            node, new = name(node), path(expanded_in("DIR", directory))
+        except InputError as error:
+            raise argparse.ArgumentError(self, str(error)) from None
         except argparse.ArgumentTypeError:
             raise argparse.ArgumentError(self, "must have the form ID=DIR") from None
         here = _real(new)

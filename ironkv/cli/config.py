@@ -69,6 +69,8 @@ def run(options: argparse.Namespace) -> int:
 
 def _print(words: Sequence[str], *, as_json: bool) -> int:
     settings = load_here(words, os.environ)
+    for remark in settings.remarks:
+        output.warn(remark)
     values = {key: msgspec.to_builtins(settings.value(key)) for key in keys(Settings)}
     values |= {key: "***" for key in SECRETS if values[key]}
     found = {key: {"value": values[key], "source": settings.sources.get(key, DEFAULT)} for key in values}

@@ -18,6 +18,7 @@ from ironkv.cli.arguments import one_line
 from ironkv.cli.pages import with_full_paths
 from ironkv.errors import IronKVError
 from ironkv.system.redaction import without_credentials
+from ironkv.system.user_input import InputError
 
 _is_other_server = re.compile(r"unknown command .(RAFT|IRONKV)").search
 _is_closed = re.compile("closed the connection|reset by peer").search
@@ -92,9 +93,8 @@ def _is_of_lmdb(error: BaseException) -> bool:
 
 
 def _is_expected(error: Exception) -> bool:
-    return isinstance(error, Refused | IronKVError | ErrorReply | InvalidReply | OSError) or _is_of_lmdb(
-        error
-    )
+    expected = Refused | InputError | IronKVError | ErrorReply | InvalidReply | OSError
+    return isinstance(error, expected) or _is_of_lmdb(error)
 
 
 def _describe(error: Exception) -> str:
@@ -130,6 +130,8 @@ def _causes(error: BaseException) -> Iterator[BaseException]:
 def _status_of(error: Exception) -> int:
     if isinstance(error, Refused) and error.status is not None:
         return error.status
+    if isinstance(error, InputError):
+        return exit_status.USAGE
     if not _is_expected(error):
         return exit_status.FATAL_ERROR
     if is_rejected_login(error):

@@ -112,7 +112,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="second port, for web processes: in an outage, requests get CLUSTERDOWN there instead of "
         "waiting. With --tls-port, this port has TLS, too",
     )
-    option("--unixsocket", default="", metavar="PATH", help="Unix socket for clients")
+    option(
+        "--unixsocket", type=arguments.file_name, default="", metavar="PATH", help="Unix socket for clients"
+    )
     option(
         "--unixsocketperm",
         type=_mode,
@@ -143,9 +145,27 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     option = parser.add_argument_group("TLS for clients").add_argument
     option("--tls-port", type=port, default=0, metavar="PORT", help="port for clients with TLS")
-    option("--tls-cert-file", default="", metavar="FILE", help="certificate of the proxy")
-    option("--tls-key-file", default="", metavar="FILE", help="private key for that certificate")
-    option("--tls-ca-cert-file", default="", metavar="FILE", help="CA certificates for verifying clients")
+    option(
+        "--tls-cert-file",
+        type=arguments.file_name,
+        default="",
+        metavar="FILE",
+        help="certificate of the proxy",
+    )
+    option(
+        "--tls-key-file",
+        type=arguments.file_name,
+        default="",
+        metavar="FILE",
+        help="private key for that certificate",
+    )
+    option(
+        "--tls-ca-cert-file",
+        type=arguments.file_name,
+        default="",
+        metavar="FILE",
+        help="CA certificates for verifying clients",
+    )
     option(
         "--tls-auth-clients",
         choices=tuple(tls.CLIENT_CERTIFICATES),

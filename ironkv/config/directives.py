@@ -27,6 +27,7 @@ from ironkv.config.settings import Settings
 from ironkv.config.validation import Layer, keys, nest
 from ironkv.modules.registry import MODULES
 from ironkv.system.redaction import without_secrets
+from ironkv.system.user_input import InputError, expanded
 
 NO_EFFECT: Final = {
     "Every write is on disk before its reply, and snapshots follow the `snapshot` settings": """
@@ -318,7 +319,10 @@ class Translation:
         if name == "tls-protocols":
             return _min_version(text)
         if name in PATHS and text:
-            text = os.path.join(self._base, text)
+            try:
+                text = os.path.join(self._base, expanded(text, self._base))
+            except InputError as error:
+                raise InvalidParameter(str(error)) from None
         parameter = PARAMETERS[name]
         settings = Settings()
         if isinstance(parameter, MemoryShare) and text.endswith("%") and "maxmemory" in self._last:

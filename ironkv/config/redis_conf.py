@@ -8,13 +8,13 @@ from __future__ import annotations
 import glob
 import os
 import re
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from ironkv.config.settings import ConfigError
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import decode_text, quoted
 from ironkv.system.redaction import without_secrets
+from ironkv.system.user_input import InputError, expanded, read_utf8
 
 _PLAIN_WORD: Final = re.compile(r"[\w./:@%*+-]+", re.ASCII)
 
@@ -43,7 +43,7 @@ def is_redis_conf(name: str, data: bytes) -> bool:
     """
     if name.endswith(".toml"):
         return False
-    lines = (line.strip() for line in data.split(b"\n"))
+    lines = (line.strip() for line in data.splitlines())
     first = next((line for line in lines if line and not line.startswith(b"#")), None)
     if first is None:
         return name.endswith(".conf")
@@ -62,7 +62,7 @@ def read(name: str, data: bytes) -> list[Directive]:
 
 def _read(name: str, data: bytes, found: list[Directive], including: tuple[str, ...]) -> None:
     including = (*including, os.path.realpath(name))
-    for number, line in enumerate(data.split(b"\n"), 1):
+    for number, line in enumerate(data.splitlines(), 1):
         if not line.strip() or line.lstrip().startswith(b"#"):
             continue
         words = split_words(line.strip())
@@ -79,14 +79,17 @@ def include(directive: Directive, found: list[Directive], including: tuple[str, 
     """Append the directives of the files that an `include` names. Raises ConfigError."""
     if len(directive.words) != 1 or "\0" in directive.words[0]:
         raise ConfigError(f"include ({directive.source}): must have one file name or pattern")
-    (pattern,) = directive.words
     base = working_directory(found)
+    try:
+        pattern = expanded(directive.words[0], base)
+    except InputError as error:
+        raise ConfigError(f"include ({directive.source}): {without_secrets(str(error))}") from None
     names = sorted(glob.glob(pattern, root_dir=base or None)) if re.search(r"[*?[]", pattern) else [pattern]
     for name in (os.path.join(base, each) for each in names):
         if os.path.realpath(name) in including:
             raise ConfigError(f"include ({directive.source}): {name} includes itself")
         try:
-            data = Path(name).read_bytes()
+            data = read_utf8(name)
         except OSError as error:
             shown = without_secrets(name)
             raise ConfigError(f"include ({directive.source}): {shown}: {error.strerror}") from error
@@ -99,7 +102,8 @@ def working_directory(directives: list[Directive]) -> str:
     Redis makes that directory its working directory, so relative paths in a redis.conf start there.
     """
     given = [each.words[0] for each in directives if each.name == "dir" and each.words]
-    return given[-1].replace("\0", "") if given else ""
+    # The validation of node.data_dir refuses an ambiguous `~`.
+    return os.path.expanduser(given[-1].replace("\0", "")) if given else ""
 
 
 def line_of(name: str, *words: str) -> bytes:

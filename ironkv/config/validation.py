@@ -20,18 +20,21 @@ import msgspec
 from msgspec import Meta, Struct, StructMeta
 from msgspec.structs import FieldInfo
 
+from ironkv.config.sizes import parse_size, size_text
 from ironkv.system.redaction import without_secrets
+from ironkv.system.user_input import InputError, expanded
 
 Tree = dict[str, Any]
 """Sections and their keys, as parsed from TOML."""
 Path = tuple[str | int, ...]
 """Position of a value in a tree: `("cluster", "nodes", 0, "port")`."""
 
-UNITS: Final = {"": 1, "b": 1, "k": 1000, "kb": 1 << 10, "m": 10**6, "mb": 1 << 20, "g": 10**9, "gb": 1 << 30}
-"""Bytes per size unit, as in redis.conf."""
-_size_of = re.compile(r"(\d{1,18})\s*([a-z]*)", re.ASCII).fullmatch
 IS_SIZE: Final = Meta(title="size")
 """Annotation of an integer that holds a number of bytes, which may be given with a unit: `512mb`."""
+IS_PATH: Final = Meta(title="path")
+"""Annotation of a string that names a file or a directory, which may begin with `~`."""
+IS_EXACT: Final = Meta(title="exact")
+"""Annotation of a string in which white space at the ends counts, such as a password."""
 WORDS: Final = {
     **dict.fromkeys(("0", "off", "f", "false", "n", "no"), False),
     **dict.fromkeys(("1", "on", "t", "true", "y", "yes"), True),
@@ -109,8 +112,10 @@ class Validator:
             return msgspec.convert(_parsed(value, kind), kind, strict=False)
         except UnicodeError:  # the bytes of an option or a variable, such as a file name in Latin-1
             self.problems.append(Problem(path, "must be valid UTF-8", value))
+        except InputError as error:
+            self.problems.append(Problem(path, str(error), value))
         except ValueError:
-            self.problems.append(Problem(path, f"must be {_allowed(kind, path)}", value))
+            self.problems.append(Problem(path, f"must be {_allowed(kind, path)}{_cause(value, kind)}", value))
 
     def _convert_table(self, table: Tree, kind: Any, path: Path) -> Any:
         known = fields(kind)
@@ -140,16 +145,30 @@ def _parsed(value: object, kind: Any) -> object:
     """Return the value that a text stands for. Raises ValueError."""
     if not isinstance(value, str):
         return value
-    text = value.strip()
+    text = value if IS_EXACT in get_args(kind) else value.strip()
     text.encode()  # raises UnicodeError if an option or a variable of the environment is not UTF-8
+    if IS_PATH in get_args(kind):
+        return expanded(text)
     if IS_SIZE in get_args(kind):
-        match = _size_of(text.lower())
-        if match is None or match[2] not in UNITS:
-            raise ValueError
-        return int(match[1]) * UNITS[match[2]]
+        return parse_size(text)
     if _plain(kind) is int:
         return int(text.removesuffix(".0"))
     return WORDS.get(text.lower(), text) if _plain(kind) is bool else text
+
+
+def _cause(value: object, kind: Any) -> str:
+    """Return the end of the message about a refused number, if the allowed range does not explain it."""
+    if _plain(kind) is not int:
+        return ""
+    if re.search(r"\d[.,' ]\d{3}(?!\d)", str(value)):
+        return ", without thousands separators"
+    if IS_SIZE not in get_args(kind):
+        return ""
+    try:
+        size = parse_size(str(value).strip())
+    except ValueError:
+        return ', such as "512mb" or "1.5GiB"'
+    return f"; {size} bytes are too small to work" if size < constraint(kind, "ge") else ""
 
 
 def _allowed(kind: Any, path: Path) -> str:
@@ -166,16 +185,8 @@ def _allowed(kind: Any, path: Path) -> str:
     low = constraint(kind, "ge")
     high = constraint(kind, "le")
     if IS_SIZE in get_args(kind):
-        return f"a size from {_size_text(low)} to {_size_text(high)}"
+        return f"a size from {size_text(low)} to {size_text(high)}"
     return f"an integer from {low} to {high}"
-
-
-def _size_text(size: int) -> str:
-    """Format bytes in the largest unit that leaves no remainder: `512mb`."""
-    for unit in ("gb", "mb", "kb"):
-        if size and size % UNITS[unit] == 0:
-            return f"{size // UNITS[unit]}{unit}"
-    return str(size)
 
 
 def _plain(kind: Any) -> Any:

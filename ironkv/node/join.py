@@ -26,6 +26,7 @@ from ironkv.errors import FatalError, JoinRefused, LoginRejected
 from ironkv.features.cluster.joining import NO_SECRET, is_second_voter, other_cluster
 from ironkv.node.ports import cluster_secret
 from ironkv.raft.configuration import Address, Configuration
+from ironkv.replication.peers.identity import Identity
 from ironkv.replication.peers.secret import join_proof
 from ironkv.storage.directory import refuse_if_moved
 from ironkv.system import tls
@@ -129,7 +130,8 @@ def _prove_secret(
     kind = "STANDBY" if cluster.standby else "LEARNER"
     request = [str(each).encode() for each in (cluster.name, me.id, me.host, me.port, me.cluster_port, kind)]
     # During a rotation, the member may know only the previous secret.
-    known = [each for each in (secret, cluster.previous_secret_bytes) if each]
+    identity = Identity(cluster.name, me.id, secret=secret, previous_secret=cluster.previous_secret_bytes)
+    known = identity.secrets_to_prove()
     challenge = client.call("RAFT", "CHALLENGE")
     if not isinstance(challenge, bytes):
         raise InvalidReply("the reply to RAFT CHALLENGE is not a string")

@@ -37,14 +37,14 @@ CERTIFICATES: Final = (
 
 
 def cluster_secret(cluster: ClusterSection) -> bytes:
-    """Return the secret that all nodes of this cluster share; empty if there is none. Raises FatalError."""
+    """Return the shared secret as it was saved, for `Identity`; empty if there is none. Raises FatalError."""
     if not cluster.secret_file:
         return cluster.secret.encode("utf-8", "surrogateescape")
     try:
-        secret = Path(cluster.secret_file).read_bytes().strip()
+        secret = Path(cluster.secret_file).read_bytes()
     except OSError as error:
         raise FatalError(f"cluster.secret_file {cluster.secret_file}: {error.strerror}") from error
-    if len(secret) < SECRET_MIN:
+    if len(secret.strip()) < SECRET_MIN:
         raise FatalError(
             f"cluster.secret_file {cluster.secret_file}: the secret must have at least {SECRET_MIN} bytes; "
             "create one with `openssl rand -hex 32`"

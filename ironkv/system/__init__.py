@@ -22,5 +22,7 @@ These modules know nothing about Raft or Redis, and can be read in any order:
 - `process_info`: the command lines of processes, and which process listens on a port.
 - `log_format`: formats log lines as text or JSON. `log_output` writes them, and never raises.
 - `units` and `progress`: format sizes, durations and progress for logs and tools.
+- `user_input`: reads text files, passwords and paths as people save and type them. `transit` recognizes a
+  data file that was compressed or converted.
 - `redaction`: keeps passwords out of error messages.
 """

@@ -20,11 +20,11 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
-from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 
 from ironkv.system import clock, x509
 from ironkv.system.tls import Files, Rejection, TlsError, peer_rejection
+from ironkv.system.user_input import read_utf8
 
 log = logging.getLogger(__name__)
 
@@ -269,7 +269,7 @@ def _validity(files: Files) -> dict[str, Validity]:
 
 def _read(setting: str, path: str, *, is_bundle: bool = False) -> list[x509.Certificate]:
     try:
-        found = x509.parse(Path(path).read_bytes(), is_bundle=is_bundle)
+        found = x509.parse(read_utf8(path), is_bundle=is_bundle)
     except OSError as error:
         raise TlsError(f"{setting} {path}: {error.strerror}") from error
     except ValueError as error:

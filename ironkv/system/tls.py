@@ -19,6 +19,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from ipaddress import ip_address
+from pathlib import Path
 from typing import Any, Final, NamedTuple, Self
 from weakref import WeakSet
 
@@ -27,6 +28,7 @@ from ironkv.system import heap
 from ironkv.system.failures import HANDSHAKES, FailureLog, reason_of
 from ironkv.system.internal_errors import start_task
 from ironkv.system.open_files import descriptor_ceiling
+from ironkv.system.user_input import pem_file
 
 log = logging.getLogger(__name__)
 
@@ -154,15 +156,32 @@ def _load(context: ssl.SSLContext, files: Files, own: OwnCertificate) -> None:
             raise TlsError(f"TLS needs {setting}")
     doing = f"{own.setting} {own.path}, {own.key_setting} {own.key_path}"
     try:
-        context.load_cert_chain(own.path, own.key_path, password=_no_password)
+        load_certificate(context, own.path, own.key_path, _no_password)
         mode = os.stat(own.key_path).st_mode
         if files.authority:
             doing = f"tls.ca_cert_file {files.authority}"
-            context.load_verify_locations(files.authority)
+            load_authorities(context, files.authority)
     except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
         raise TlsError(f"{doing}: {getattr(error, 'strerror', None) or error}") from error
     if mode & 0o007:
         log.warning("%s %s is readable by all users: restrict its permissions", own.key_setting, own.key_path)
+
+
+def load_certificate(
+    context: ssl.SSLContext,
+    certificate: str | Path,
+    key: str | Path | None,
+    password: Callable[[], str] | str | None = None,
+) -> None:
+    """Load a user's certificate and its key, which may be in the same file. Raises OSError."""
+    with pem_file(certificate) as certificate_file, pem_file(key or certificate) as key_file:
+        context.load_cert_chain(certificate_file, key_file, password)
+
+
+def load_authorities(context: ssl.SSLContext, path: str | Path) -> None:
+    """Trust the certificate authorities in a user's file. Raises OSError."""
+    with pem_file(path) as file:
+        context.load_verify_locations(file)
 
 
 def _no_password() -> str:

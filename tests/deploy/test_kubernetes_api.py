@@ -161,6 +161,12 @@ def test_own_secret_must_keep_the_value_of_the_running_pods(release: Installed) 
     release.refuses("--cascade=orphan", auth=auth, persistence={"size": "40Gi"})
 
 
+def test_the_url_has_the_password_as_the_nodes_read_it(release: Installed) -> None:
+    release.apply(auth={"password": "two words\r\n"})
+    url = base64.b64decode(release.objects[f"{SECRET}-url"]["data"]["REDIS_URL"]).decode()
+    assert url == "redis://default:two%20words@ironkv-proxy.prod.svc:6379"
+
+
 def test_secrets_are_kept_with_the_volumes(release: Installed) -> None:
     auth = {"users": {"shop": "~shop:* +@all"}}
     release.apply(auth=auth)

@@ -8,7 +8,6 @@ import fcntl
 import os
 import ssl
 import sys
-import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -28,6 +27,8 @@ from ironkv.admin.client.connection import (
 from ironkv.admin.client.outcomes import is_rejected_login
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.system.progress import progress_of
+from ironkv.system.tls import load_authorities, load_certificate
+from ironkv.system.user_input import expanded_in, parse_toml, secret_in
 
 LOOPBACK_OF = {"0.0.0.0": "127.0.0.1", "*": "127.0.0.1", "::": "::1", "::*": "::1"}
 """Address at which this machine reaches a server that listens on every address."""
@@ -82,13 +83,17 @@ class NodeFileSettings:
 
     @classmethod
     def read(cls, path: Path) -> NodeFileSettings:
-        document = tomllib.loads(path.read_text(encoding="utf-8"))
+        """Read a file of the folder `config`, whose parent is the node's working directory."""
+        document = parse_toml(path.read_bytes())
         node, server, cluster = (document.get(name, {}) for name in ("node", "server", "cluster"))
         bind = server.get("bind", "127.0.0.1").split()[0].removeprefix("-")
         node_id = node.get("id", path.stem)
         members = cluster.get("nodes", []) if cluster.get("enabled") else []
         http = document.get("http", {})
-        tls = document.get("tls", {})
+        tls = {
+            name: expanded_in(f"tls.{name}", value, path.parent.parent) if name.endswith("_file") else value
+            for name, value in document.get("tls", {}).items()
+        }
         me: dict[str, Any] = next((member for member in members if member.get("id") == node_id), {})
         port = server.get("port", me.get("port", 6379))
         http_port = http.get("port", me.get("http_port", port + HTTP_ABOVE))
@@ -97,7 +102,9 @@ class NodeFileSettings:
             host=LOOPBACK_OF.get(bind, bind),
             port=port,
             cluster_port=cluster.get("port", me.get("cluster_port", 6380)),
-            data_dir=node.get("data_dir", f"data/{node_id}"),
+            data_dir=expanded_in(
+                "node.data_dir", node.get("data_dir", f"data/{node_id}"), path.parent.parent
+            ),
             config=path,
             http_port=http_port if http.get("enabled", True) else None,
             password=server.get("requirepass", ""),
@@ -258,15 +265,12 @@ class Node(BackgroundProgram):
     @property
     def user(self) -> str:
         """User from the environment; empty for `default`, to whom a password from the settings belongs."""
-        return self._variables.get(USER, "") if self.password_variable else ""
+        return (secret_in(self._variables, USER) or "") if self.password_variable else ""
 
     @property
     def password(self) -> str:
         """Password from the environment, else from the node's file: CONFIG SET may have changed it since."""
-        return (
-            self._variables.get(self.password_variable or "IRONKV_SERVER_REQUIREPASS")
-            or self.settings.password
-        )
+        return secret_in(self._variables, *PASSWORDS, "IRONKV_SERVER_REQUIREPASS") or self.settings.password
 
     def _context(self) -> ssl.SSLContext | None:
         """Return the TLS context for connecting to this node, or None if its client port has no TLS.
@@ -283,12 +287,12 @@ class Node(BackgroundProgram):
         context.verify_mode = ssl.CERT_NONE
         if authorities := section.get("ca_cert_file"):
             with _naming(self.directory / authorities):
-                context.load_verify_locations(self.directory / authorities)
+                load_authorities(context, self.directory / authorities)
             context.verify_mode = ssl.CERT_REQUIRED
         if own := self.settings.client_certificate:
             certificate, key = (self.directory / name for name in own)
             with _naming(certificate, key):
-                context.load_cert_chain(certificate, key)
+                load_certificate(context, certificate, key)
         return context
 
     def facts(self, timeout: float = 2.0) -> Facts | None:

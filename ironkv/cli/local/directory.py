@@ -10,7 +10,6 @@ import re
 import secrets
 import shlex
 import sys
-import tomllib
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -25,6 +24,7 @@ from ironkv.admin.local.proxy import LocalProxy
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.local.ports import PORT_MAX, ClusterPorts, free_port
 from ironkv.config import local_cluster
+from ironkv.system.user_input import InputError, expanded_in, parse_toml, read_text
 
 VARIABLE: Final = "IRONKV_START_DIR"
 DEFAULT: Final = Path("ironkv-cluster")
@@ -57,7 +57,7 @@ class ClusterDirectory:
         or else ./ironkv-cluster.
         """
         # Removed from the environment, because the nodes would inherit it as an unknown setting.
-        from_environment = os.environ.pop(VARIABLE, "")
+        from_environment = expanded_in(VARIABLE, os.environ.pop(VARIABLE, ""))
         fallback = Path() if Path("config/node1.toml").exists() else DEFAULT
         return cls(Path(os.path.realpath(given or from_environment or fallback)))
 
@@ -252,7 +252,7 @@ class ClusterDirectory:
             draft = self.token_file.with_suffix(".new")
             draft.write_text(secrets.token_hex(16) + "\n")
             draft.replace(self.token_file)
-        token = self.token_file.read_text().strip()
+        token = read_text(self.token_file).strip()
         for node in cluster.nodes:
             node.environment = {**(node.environment or os.environ), TOKEN: token}
         return token
@@ -315,7 +315,7 @@ def _node_files(
 
 def _inherited(node: Node) -> Sections:
     """Return the settings of a node that also suit the nodes of a further shard, such as its password."""
-    document = tomllib.loads(node.settings.config.read_text(encoding="utf-8"))
+    document = parse_toml(node.settings.config.read_bytes())
     inherited = {
         section: {
             name: value
@@ -334,7 +334,7 @@ def _read_port(file: Path) -> int:
     """Return the port in a file, or 0 if the file does not exist. Raises WrongUsage."""
     if not file.exists():
         return 0
-    text = file.read_text().strip()
+    text = read_text(file).strip()
     if not (text.isdecimal() and 1 <= int(text) <= PORT_MAX):
         raise WrongUsage(f"{file} must contain a port from 1 to {PORT_MAX}")
     return int(text)
@@ -344,6 +344,8 @@ def _settings(file: Path) -> NodeFileSettings:
     """Read the few settings that this program needs. The node checks all of them. Raises WrongUsage."""
     try:
         settings = NodeFileSettings.read(file)
+    except InputError as error:
+        raise WrongUsage(f"{file}: {error}") from None
     except ValueError as error:
         raise WrongUsage(f"{file} is not valid TOML: {error}") from None
     except (TypeError, AttributeError):

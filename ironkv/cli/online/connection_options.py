@@ -6,8 +6,8 @@ command line, or else the list in IRONKV_ENDPOINTS. The folder of `ironkv init`,
 install` writes, can stand in for the environment. Most tools only call `add_options` and `access_from`.
 
 Take care when adding an environment variable. `ironkv serve` treats names of the form IRONKV_SECTION_KEY as
-settings, so a tool's variable must not resemble the name of a section. That rules out IRONKV_NODES and
-IRONKV_TLS, for example, which resemble the sections `node` and `tls`.
+settings, and refuses the name of a setting without its section. That rules out IRONKV_TLS and IRONKV_NODES,
+for example (`config.environment`).
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from ironkv.cli.local.directory import ClusterDirectory
 from ironkv.cli.production import inventory
 from ironkv.system import tls
 from ironkv.system.certificates import ContextSource
+from ironkv.system.user_input import expanded_in, pem_file, secret_in
 
 DEFAULTS: Final[dict[str, object]] = {
     "host": "127.0.0.1", "port": 6379, "user": "", "password": None, "askpass": False, "tls": False,
@@ -148,7 +149,13 @@ def add_options(parser: argparse.ArgumentParser, *, with_dir: bool = True) -> No
     if with_dir:
         option("--dir", type=arguments.path, metavar="DIR", help=DIR_HELP)
     option("--user", help=f"user to authenticate as (default: {USER}, or else default)")
-    option("-a", "--password", "--pass", help=f"password of the user; prefer {' or '.join(PASSWORDS)}")
+    option(
+        "-a",
+        "--password",
+        "--pass",
+        type=arguments.password,
+        help=f"password of the user; prefer {' or '.join(PASSWORDS)}",
+    )
     option("--askpass", action="store_true", help="prompt for the password")
     add_tls_options(option)
 
@@ -158,11 +165,21 @@ def add_tls_options(option: Callable[..., object]) -> None:
     option("--tls", action="store_true", help="use TLS")
     option("--no-tls", action="store_false", dest="tls", help="do not use TLS, whatever the environment says")
     option("--sni", type=host, metavar="NAME", help="name to expect in the certificates (default: the host)")
-    option("--cacert", metavar="FILE", help="trusted certificate authorities (default: those of the system)")
-    option("--cacertdir", metavar="DIR", help="directory of trusted certificate authorities")
+    option(
+        "--cacert",
+        type=arguments.file_name,
+        metavar="FILE",
+        help="trusted certificate authorities (default: those of the system)",
+    )
+    option(
+        "--cacertdir",
+        type=arguments.file_name,
+        metavar="DIR",
+        help="directory of trusted certificate authorities",
+    )
     option("--insecure", action="store_true", help="accept any certificate")
-    option("--cert", metavar="FILE", help="client certificate")
-    option("--key", metavar="FILE", help="private key of the client certificate")
+    option("--cert", type=arguments.file_name, metavar="FILE", help="client certificate")
+    option("--key", type=arguments.file_name, metavar="FILE", help="private key of the client certificate")
 
 
 def with_environment(options: argparse.Namespace) -> argparse.Namespace:
@@ -173,15 +190,16 @@ def with_environment(options: argparse.Namespace) -> argparse.Namespace:
     --dir, only the login is taken from the environment. Raises WrongUsage if IRONKV_ENDPOINTS is invalid.
     """
     environment: dict[str, object] = {
-        "user": os.environ.get(USER, ""),
-        "password": next((os.environ[name] for name in PASSWORDS if os.environ.get(name)), None),
+        "user": secret_in(os.environ, USER) or "",
     }
+    if "password" not in options:
+        environment["password"] = secret_in(os.environ, *PASSWORDS)
     urls = []
     if getattr(options, "dir", None) is None:
         urls = _listed_urls()
         for option, variable in TLS_VARIABLES.items():
             if value := os.environ.get(variable):
-                environment[option] = value
+                environment[option] = value if option == "sni" else expanded_in(variable, value)
         environment["tls"] = (
             "cacert" in environment or "cert" in environment or any(each.tls for each in urls)
         )
@@ -261,7 +279,7 @@ def context_of(given: argparse.Namespace) -> ssl.SSLContext | None:
         if given.cert:
             _must_be_readable(given.cert, given.key)
             try:
-                context.load_cert_chain(given.cert, given.key)
+                tls.load_certificate(context, given.cert, given.key)
             except ssl.SSLError:
                 names = " and ".join(filter(None, (given.cert, given.key)))
                 raise WrongUsage(
@@ -293,7 +311,8 @@ def tls_context(cacert: str | None, cacertdir: str | None = None) -> ssl.SSLCont
     if cacertdir:
         os.listdir(cacertdir)
     try:
-        context = ssl.create_default_context(cafile=cacert, capath=cacertdir)
+        with pem_file(cacert) as file:
+            context = ssl.create_default_context(cafile=file, capath=cacertdir)
     except ssl.SSLError:
         raise WrongUsage(f"--cacert: {cacert} contains no certificate in PEM format") from None
     context.check_hostname = False  # `Access` checks it: a certificate may be for the node's id

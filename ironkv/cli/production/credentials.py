@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from ironkv.cli.failure import WrongUsage
+from ironkv.system.user_input import expanded_in, read_utf8, secret_in
 
 FROM_ENVIRONMENT: Final = {
     "s3": (
@@ -26,13 +27,13 @@ _assignment = re.compile(r"((?:AWS|AZURE|GOOGLE)_[A-Z0-9_]+)=(.*)", re.DOTALL).f
 def from_environment(url: str, environment: Mapping[str, str]) -> dict[str, str]:
     """Return those variables of `environment` that belong to the store of `url`."""
     names = FROM_ENVIRONMENT.get(url.partition(":")[0], ())
-    return {name: environment[name] for name in names if environment.get(name)}
+    return {name: value for name in names if (value := secret_in(environment, name))}
 
 
 def from_file(file: Path) -> dict[str, str]:
     """Read lines of the form `NAME=value`, as in a shell. Raises WrongUsage, OSError."""
     variables = {}
-    for number, line in enumerate(file.read_bytes().splitlines(), 1):
+    for number, line in enumerate(read_utf8(file).splitlines(), 1):
         if not line.strip() or line.lstrip().startswith(b"#"):
             continue
         try:
@@ -58,6 +59,7 @@ def portable(variables: Mapping[str, str]) -> dict[str, str]:
             "--archive-credentials, or an empty file there if the machines have a role"
         )
     if file := result.pop("GOOGLE_APPLICATION_CREDENTIALS", ""):
+        file = expanded_in("GOOGLE_APPLICATION_CREDENTIALS", file)
         try:
             result["GOOGLE_SERVICE_ACCOUNT_KEY"] = json.dumps(json.loads(Path(file).read_bytes()))
         except ValueError:

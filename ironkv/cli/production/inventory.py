@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 
 from ironkv import exit_status
 from ironkv.cli.failure import Refused
+from ironkv.system.user_input import read_utf8
 
 INVENTORY: Final = "cluster.json"
 AUTHORITY: Final = "ca.pem"
@@ -200,14 +201,15 @@ def admin_password(folder: Path) -> str:
 def secret_in_shell(command: str) -> str:
     """Return a shell expression for the secret that `command` prints, which agrees with `read_secret`.
 
-    An editor may have added a space or a carriage return, which `$(cat FILE)` would keep.
+    An editor may have added a space, a carriage return or a byte order mark, which `$(cat FILE)` would keep.
+    A secret in UTF-16 has a zero byte beside each character.
     """
-    return f"$({command} | tr -d '[:space:]')"
+    return f"$({command} | LC_ALL=C tr -cd '[:graph:]')"
 
 
 def read_secret(file: Path) -> str:
     """Return the password or secret in a file. Raises Refused, OSError."""
-    secret = file.read_bytes().strip()
+    secret = read_utf8(file).strip()
     if not re.fullmatch(rb"[!-~]{16,1024}", secret):
         raise Refused(f"{file} must contain one word of at least 16 ASCII characters", exit_status.USAGE)
     return secret.decode()

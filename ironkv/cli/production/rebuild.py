@@ -7,7 +7,6 @@ random one would look like the cluster's, and would not work.
 
 from __future__ import annotations
 
-import tomllib
 from pathlib import Path
 
 import tomlkit
@@ -37,6 +36,7 @@ from ironkv.cli.production.node_file import (
     checked,
     own_settings,
 )
+from ironkv.system.user_input import parse_toml, read_utf8
 
 
 def files_from(copy: Path) -> dict[str, bytes]:
@@ -49,9 +49,9 @@ def files_from(copy: Path) -> dict[str, bytes]:
         )
     name = node_id(inventory.host)
     settings_file = copy / f"{name}.toml"
-    text = settings_file.read_bytes()
+    text = read_utf8(settings_file)
     try:
-        tree = tomllib.loads(text.decode())
+        tree = parse_toml(text)
     except ValueError as error:
         raise Refused(f"{settings_file}: not valid TOML: {error}", exit_status.FATAL_ERROR) from None
     settings = checked(tree, str(settings_file))
@@ -59,13 +59,13 @@ def files_from(copy: Path) -> dict[str, bytes]:
     secrets |= _given_passwords(copy)
     own = own_settings(tree, inventory.host, inventory.hosts, secrets)
     key, certificate = create_authority()
-    installed = {bundle.SETTINGS: text, ADMIN_SECRET: (copy / ADMIN_SECRET).read_bytes()}
+    installed = {bundle.SETTINGS: text, ADMIN_SECRET: read_utf8(copy / ADMIN_SECRET)}
     old = {each: str(value) for each, (_, key) in IN_SETTINGS.items() if (value := settings.value(key))}
     return {
         OWN_SETTINGS: (SETTINGS_HEADING + tomlkit.dumps(own)).encode(),
         CREDENTIALS: credentials.encode(credentials.from_file(copy / "generated" / f"{name}.env")),
         AUTHORITY_KEY: key,
-        AUTHORITY: certificate + (copy / AUTHORITY).read_bytes(),
+        AUTHORITY: certificate + read_utf8(copy / AUTHORITY),
         **passwords.as_files(secrets),
         **passwords.as_files(old | passwords.edits(installed, secrets), ".old"),
         INVENTORY: inventory._replace(host="").encode(),

@@ -5,10 +5,10 @@ https://redis.io/docs/latest/operate/oss_and_stack/management/security/acl/#use-
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from pathlib import Path
+import re
+from collections.abc import Iterator, Mapping
 
-from ironkv.config.settings import ConfigError, Settings
+from ironkv.config.settings import USER_PASSWORD, ConfigError, Settings
 from ironkv.errors import CommandError
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import decode_text
@@ -18,6 +18,7 @@ from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.tables.size_limits import USERS_BYTES
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
 from ironkv.system.redaction import without_secrets
+from ironkv.system.user_input import read_utf8
 
 
 def read_users(settings: Settings) -> dict[bytes, User]:
@@ -27,7 +28,9 @@ def read_users(settings: Settings) -> dict[bytes, User]:
     a password.
     """
     users: dict[bytes, User] = {}
-    for place, words in _definitions(settings):
+    definitions = [*_definitions(settings)]
+    _add_passwords(settings.user_passwords, [words for _, words in definitions])
+    for place, words in definitions:
         user = _user(place, words)
         if user.name in users:
             raise ConfigError(f"{place}: the user {decode_text(user.name)} is defined twice")
@@ -41,9 +44,9 @@ def read_users(settings: Settings) -> dict[bytes, User]:
 
 def _definitions(settings: Settings) -> Iterator[tuple[str, list[bytes]]]:
     """Yield each user's location for error messages, such as `users.acl:3`, and its name and rules."""
-    for number, line in enumerate(settings.server.users.encode().splitlines(), 1):
+    for number, line in _lines(settings.server.users.encode()):
         place = f"user line {number} (server.users)"
-        words = split_words(line.strip())
+        words = split_words(line)
         if words is None:
             raise ConfigError(f"{place}: unbalanced quotes")
         if words:
@@ -52,16 +55,37 @@ def _definitions(settings: Settings) -> Iterator[tuple[str, list[bytes]]]:
     if not name:
         return
     try:
-        data = Path(name).read_bytes()
+        data = read_utf8(name)
     except OSError as error:
         raise ConfigError(f"cannot read {without_secrets(name)} (aclfile): {error.strerror}") from error
-    for number, line in enumerate(data.split(b"\n"), 1):
+    for number, line in _lines(data):
         words = line.split()  # unlike a redis.conf, this file has no quoting
-        if not words or words[0].startswith(b"#"):
-            continue
         if words[0] != b"user" or len(words) < 2:
             raise ConfigError(f"{name}:{number}: the line must begin with `user` and a user name")
         yield f"{name}:{number}", words[1:]
+
+
+def _lines(text: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the number and the content of each line that is neither blank nor a comment."""
+    for number, line in enumerate(map(bytes.strip, text.splitlines()), 1):
+        if line and not line.startswith(b"#"):
+            yield number, line
+
+
+def _add_passwords(passwords: Mapping[str, str], definitions: list[list[bytes]]) -> None:
+    """Give each variable's password to its user, as the first rule. Raises ConfigError.
+
+    The Helm chart passes the passwords in this way. Within the text of `server.users`, a password with a
+    space or a line break would become further rules.
+    """
+    for variable, password in passwords.items():
+        wanted = variable.removeprefix(USER_PASSWORD).encode("utf-8", "surrogateescape")
+        named = [words for words in definitions if re.sub(rb"\W", b"_", words[0].upper()) == wanted]
+        if len(named) != 1:
+            raise ConfigError(
+                f"{variable}: must name one user of server.users or the ACL file, but names {len(named)}"
+            )
+        named[0].insert(1, b">" + password.encode("utf-8", "surrogateescape"))
 
 
 def _user(place: str, words: list[bytes]) -> User:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import tomllib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -23,6 +24,7 @@ from ironkv.config.redis_conf import Directive
 from ironkv.config.settings import ConfigError, Settings
 from ironkv.errors import CommandError
 from ironkv.storage.directory import replacing
+from ironkv.system.user_input import read_utf8
 
 NOT_WRITABLE: Final = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY)
 """Errors for a file that the node may not replace. A file that is mounted into a container gives EBUSY."""
@@ -35,7 +37,7 @@ def rewrite(name: str, settings: Settings, keys: Iterable[str]) -> None:
     """
     path = Path(name).resolve()  # replace the file, not a symbolic link to it
     try:
-        before = path.read_bytes()
+        before = read_utf8(path)
         is_toml = not redis_conf.is_redis_conf(name, before)
         if is_toml:
             after = rewritten(before.decode(), {key: settings.value(key) for key in keys}).encode()
@@ -79,7 +81,7 @@ def rewritten_redis_conf(name: str, data: bytes, settings: Settings, keys: Itera
     ConfigError.
     """
     changes = Translation(redis_conf.read(name, data)).changes
-    lines = data.split(b"\n")
+    lines = re.sub(rb"\r(?!\n)", b"\n", data).split(b"\n")  # numbered as by `redis_conf.read`
     added = dict[bytes, None]()
     end = b"\r" if lines[0].endswith(b"\r") else b""
     for key in keys:

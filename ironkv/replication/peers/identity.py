@@ -14,10 +14,12 @@ from typing import Final
 
 from ironkv.replication.peers import wire
 from ironkv.replication.peers.secret import (
+    SECRET_MIN,
     nonce,
 )
 from ironkv.state.tables.feature_level import OLDEST_PEER
 from ironkv.system import clock
+from ironkv.system.user_input import as_utf8
 
 log = logging.getLogger(__name__)
 
@@ -31,6 +33,8 @@ expires in case this node met the two incarnations in the wrong order. However, 
 this node is connected to the new incarnation. Otherwise a replaced machine that boots again would keep
 displacing its replacement.
 """
+_READS_TEXT_FROM: Final = 7
+"""Feature level from which a node reads its secret as text, so that the file's encoding does not matter."""
 REJECTIONS_MAX: Final = 1_000
 REJECTIONS_S: Final = 3_600.0
 """The log gets at most `REJECTIONS_MAX` lines about rejected peers in this many seconds."""
@@ -53,7 +57,10 @@ class Identity:
         self.cluster = cluster
         self.node_id = node_id
         self.incarnation = incarnation
-        self.secret = secret
+        self._saved_secret = secret.strip()
+        """The secret with any byte order mark, as nodes below `_READS_TEXT_FROM` know it."""
+        text = as_utf8(secret).strip()
+        self.secret = text if len(text) >= SECRET_MIN else self._saved_secret
         self.previous_secret = previous_secret
         self.allow_insecure = allow_insecure
         """Whether to accept peers with no secret or a wrong one, so that a running cluster can adopt one."""
@@ -73,7 +80,14 @@ class Identity:
     @property
     def secrets(self) -> list[bytes]:
         """Secrets that this node accepts, the current one first."""
-        return [each for each in (self.secret, self.previous_secret) if each] if self.secret else []
+        known = (self.secret, self.previous_secret, self._saved_secret)
+        return [each for each in dict.fromkeys(known) if each] if self.secret else []
+
+    def secrets_to_prove(self, feature_level: int = OLDEST_PEER) -> list[bytes]:
+        """Return the secrets to prove to a node of this feature level. A proof has room for two."""
+        first = self.secret if feature_level >= _READS_TEXT_FROM else self._saved_secret
+        known = (first, self.previous_secret, *self.secrets)
+        return [each for each in dict.fromkeys(known) if each][:2] if self.secret else []
 
     def own_hello(self) -> wire.Hello:
         """Return a hello for one new connection."""

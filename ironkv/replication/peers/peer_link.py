@@ -306,7 +306,8 @@ class PeerLink(asyncio.Protocol):
 
     def _prove(self) -> None:
         assert self.theirs is not None
-        self.transport.write(wire.proof(proof(self.identity.secrets, **self._sides(self.dialled))))
+        known = self.identity.secrets_to_prove(self.theirs.feature_level)
+        self.transport.write(wire.proof(proof(known, **self._sides(self.dialled))))
 
     def _proven(self, digest: bytes) -> None:
         if self.theirs is None or self.peer or self.is_with_shard or not self.identity.secret:

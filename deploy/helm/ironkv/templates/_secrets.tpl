@@ -51,14 +51,13 @@ which the nodes accept as well. The result is kept in .Values, so that all templ
 {{- randAlphaNum 32 | b64enc -}}
 {{- end -}}
 
-{{/* Variables of a node that define auth.users. Kubernetes puts the passwords into the last one. */}}
+{{/* Variables of a node that define auth.users. Each password has its own, so that no part of it is read as a rule. */}}
 {{- define "ironkv.userVariables" -}}
 {{- $lines := list -}}
 {{- range $user, $rules := .Values.auth.users }}
-{{- $variable := printf "USER_PASSWORD_%d" (len $lines) }}
-- name: {{ $variable }}
+- name: IRONKV_USER_PASSWORD_{{ $user | upper | replace "-" "_" }}
   valueFrom: {secretKeyRef: {name: {{ include "ironkv.secret" $ }}, key: password-{{ $user }}}}
-{{- $lines = append $lines (printf "%s on >$(%s) %s" $user $variable $rules) }}
+{{- $lines = append $lines (printf "%s on %s" $user $rules) }}
 {{- end }}
 {{- with $lines }}
 - {name: IRONKV_SERVER_USERS, value: {{ join "\n" . | quote }}}

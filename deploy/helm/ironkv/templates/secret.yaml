@@ -14,7 +14,8 @@ data: {{- include "ironkv.secretData" . | fromJson | toYaml | nindent 2 }}
 {{- $host := printf "%s.%s.svc" (include "ironkv.clientService" .) .Release.Namespace }}
 {{- range $user := prepend (keys (.Values.auth.users | default dict) | sortAlpha) "" }}
 {{- $suffix := ternary "" (print "-" $user) (empty $user) }}
-{{- $password := get $data (print "password" $suffix) | b64dec | urlquery | replace "+" "%20" }}
+{{- /* The nodes drop a final line break, as from `--set-file`. */}}
+{{- $password := regexReplaceAll "[\r\n]+$" (get $data (print "password" $suffix) | b64dec) "" | urlquery | replace "+" "%20" }}
 {{- $url := printf "%s://%s:%s@%s" $scheme ($user | default "default") $password $host }}
 ---
 # For the application, which thus needs no access to the other secrets.

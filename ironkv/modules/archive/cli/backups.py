@@ -19,6 +19,7 @@ from ironkv.modules.archive.store.catalog import shown_time
 from ironkv.modules.archive.store.encryption import Keys
 from ironkv.modules.archive.store.histories import History
 from ironkv.modules.archive.store.objects import Archive
+from ironkv.system.user_input import read_text
 
 SUFFIX: Final = ".backup"
 """Suffix of the file names in the backup of a sharded cluster."""
@@ -52,7 +53,7 @@ def identities_in(files: Sequence[Path]) -> Keys:
 
 
 def _texts(files: Sequence[Path]) -> list[tuple[str, str]]:
-    return [(str(file), file.read_text(errors="replace")) for file in files]
+    return [(str(file), read_text(file)) for file in files]
 
 
 def _parsed(parse: Callable[[str], Keys], texts: list[tuple[str, str]]) -> Keys:

@@ -34,6 +34,7 @@ from ironkv.modules.archive.store.shards import open_shard_folder
 from ironkv.modules.archive.store.source import ParentNode, Source
 from ironkv.modules.archive.store.uploader import Uploader, on_termination
 from ironkv.system import log_format
+from ironkv.system.user_input import read_text
 
 log = logging.getLogger("ironkv.modules.archive.store.child")
 
@@ -113,7 +114,7 @@ def _recipients(settings: ArchiveSection) -> Keys:
     if settings.recipients:
         texts["archive.recipients"] = settings.recipients.replace(",", "\n")
     if settings.recipients_file:
-        texts[settings.recipients_file] = Path(settings.recipients_file).read_text(errors="replace")
+        texts[settings.recipients_file] = read_text(settings.recipients_file)
     keys: list[object] = []
     for source, text in texts.items():
         try:

@@ -43,6 +43,7 @@ from ironkv.modules.migration.cli.migration_steps import Fields
 from ironkv.modules.migration.cli.sentinel_source import MigrationSource, SentinelSet, SentinelUrl
 from ironkv.modules.migration.cli.source_fence import release
 from ironkv.modules.migration.state.migration import format_address, parse_address
+from ironkv.system.user_input import secret_in
 
 PASSWORD: Final = "IRONKV_SOURCE_PASSWORD"
 LEADER_S: Final = 30.0
@@ -225,12 +226,12 @@ def source_login(options: argparse.Namespace, user: str, password: str | None, *
         given = connection_options.with_environment(options)
         given.tls = True
         context = connection_options.context_of(given)
-    return Access(user=user, password=password or os.environ.get(PASSWORD), context=context)
+    return Access(user=user, password=password or secret_in(os.environ, PASSWORD), context=context)
 
 
 def _sentinels(data: Access, addresses: list[tuple[str, int]], master_name: str, user: str) -> SentinelSet:
     """Return the Sentinels at these addresses. They use the TLS of `data`, but never get its password."""
-    password = os.environ.get(sentinel_source.PASSWORD) or None
+    password = secret_in(os.environ, sentinel_source.PASSWORD)
     login = Access(user=user, password=password, context=data.context)
     return SentinelSet([login.for_node(*address) for address in addresses], master_name)
 

@@ -17,6 +17,7 @@ from ironkv.modules.migration.cli.sentinel_source import SentinelUrl
 from ironkv.modules.migration.client.sentinel_poller import SentinelPoller
 from ironkv.modules.migration.client.sentinels import ANSWER_S
 from ironkv.modules.migration.state.switch import source_names
+from ironkv.system.user_input import secret_in
 
 if TYPE_CHECKING:
     from ironkv.proxy.client.client import MakeSocket
@@ -56,7 +57,7 @@ def frontend(options: argparse.Namespace) -> MakeFrontend | None:
     server: NodeAddress | SentinelPoller
     if isinstance(url, SentinelUrl):
         names = source_names(url.addresses, url.master_name)
-        password = os.environ.get(sentinel_source.PASSWORD) or None
+        password = secret_in(os.environ, sentinel_source.PASSWORD)
         login = Access(user=options.sentinel_user or "", password=password)
         sentinels = [login.for_node(*address) for address in url.addresses]
         server = SentinelPoller(sentinels, url.master_name, tls_source.make if tls_source else None)

@@ -60,6 +60,8 @@ from ironkv.state.keyspace.draft import Draft
 from ironkv.state.machine.items import Effects
 from ironkv.state.tables import feature_level
 from ironkv.system import clock
+from ironkv.system.tls import load_certificate
+from ironkv.system.user_input import pem_file
 
 log = logging.getLogger(__name__)
 
@@ -331,10 +333,11 @@ class RedisImporter(Feature, ReplyReceiver):
         own = files.own(as_client=True)
         setting = f"tls.ca_cert_file {files.authority}"
         try:
-            context = ssl.create_default_context(cafile=files.authority or None)
+            with pem_file(files.authority) as authority:
+                context = ssl.create_default_context(cafile=authority)
             if own.path:  # by default, Redis and Sentinel demand a certificate of each client
                 setting = f"{own.setting} {own.path}, {own.key_setting} {own.key_path}"
-                context.load_cert_chain(own.path, own.key_path or None, password="")
+                load_certificate(context, own.path, own.key_path, password="")
         except OSError as error:
             raise OSError(f"{setting}: {error}") from None
         return context

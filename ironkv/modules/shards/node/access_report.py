@@ -6,8 +6,6 @@ would expose them. The report contains no secrets, only hashes of them.
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from ironkv.config.access import access_settings
 from ironkv.features.admin.host_info import fingerprint
 from ironkv.resp.replies import Reply
@@ -16,6 +14,7 @@ from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.state.commands.acl.users import Accounts
 from ironkv.state.commands.table import Args
+from ironkv.system.user_input import read_utf8
 
 
 class AccessReport(Feature):
@@ -66,7 +65,7 @@ def _encryption(tls_port: int, port: int) -> str:
 def _authorities(path: str) -> str:
     """Return a fingerprint of the certificates in a PEM file, ignoring their order and any other text."""
     try:
-        text = Path(path).read_bytes() if path else b""
+        text = read_utf8(path) if path else b""
     except OSError:
         return "unreadable"
     blocks = {b"".join(each.partition(b"-----END")[0].split()) for each in text.split(b"-----BEGIN")[1:]}
