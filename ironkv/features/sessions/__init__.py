@@ -8,7 +8,7 @@ A request in a session takes effect at most once, however often the leader chang
 reply, or learns that the request has not run, or, in a few documented cases, that the outcome is unknown. The
 unit of all this is the *request group*: consecutive requests of one client that are sent together.
 
-design/failover.md has a worked example, and design/failover.md gives the reasons. Then
+design/failover.md has a worked example and the reasons. Then
 read:
 
     state.tables.sessions    defines the terms, and the data that every replica stores
