@@ -25,13 +25,12 @@ PATIENCE_S: Final = 180.0
 Job = Callable[[int], None]
 """Does the piece of work with this number, and raises if the result is wrong."""
 
-
 class Product:
     """A product in the version and with the settings that its section of the page gives."""
 
     def __init__(self, name: str, cluster: Cluster, directory: Path) -> None:
         section = re.search(
-            rf"^## {name}\n\n{name} ([\d.]+) .*?^```\w+\n(.*?)^```",
+            rf"^### {name}\n\n{name} ([\d.]+) .*?^```\w+\n(.*?)^```",
             PAGE.read_text(),
             re.MULTILINE | re.DOTALL,
         )
