@@ -24,13 +24,12 @@ WITHOUT_COMMANDS = {
     "Flushed data stays on the disk",
 }
 """Sections that only explain or introduce, or whose tests take their commands from other sections."""
-RULES = "Access control"
-"""From this heading on, security.md has rules and no procedures."""
-
+RULES = {"Access control", "What an undo can change"}
+"""From these headings on, a page has rules and no procedures."""
 
 @pytest.mark.parametrize("page", ["repair.md", "undo.md", "members.md", "security.md"])
 def test_each_section_is_named_by_a_test(page: str) -> None:
     this = Path(__file__)
     code = "".join(file.read_text() for file in this.parent.glob("*.py") if file != this)
-    guide = takewhile(lambda heading: heading != RULES, sections_of(page))
+    guide = takewhile(lambda heading: heading not in RULES, sections_of(page))
     assert {heading for heading in guide if f'"{heading}"' not in code} <= WITHOUT_COMMANDS
