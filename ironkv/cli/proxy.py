@@ -17,7 +17,7 @@ from ironkv.cli.local.directory import ClusterDirectory
 from ironkv.cli.online import connection_options
 from ironkv.config import parameters
 from ironkv.modules.registry import provided
-from ironkv.system import log_format, tls
+from ironkv.system import log_format, systemd, tls
 from ironkv.system.certificates import ContextSource
 from ironkv.system.open_files import raise_open_files_limit
 
@@ -93,8 +93,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--replace",
         action="store_true",
-        help="take over the ports of a running proxy with the same --bind and --port; the old proxy "
-        "then exits",
+        help="take over the ports and the clients of a running proxy with the same --bind and --port; the "
+        "old proxy then exits",
     )
     option = parser.add_argument_group("clients").add_argument
     option(
@@ -256,6 +256,7 @@ def run(options: argparse.Namespace) -> int:
         raise WrongUsage("--fail-fast-port must differ from --port and --tls-port")
     if options.replace and not socket_handover.IS_SUPPORTED:
         raise WrongUsage("--replace needs Linux")
+    become_main = systemd.fork_main_process() if options.replace and systemd.is_reload() else None
     log_format.begin(options.log_level, options.log_format)
     maxclients = clients_allowed(options.maxclients)
     if maxclients < options.maxclients:
@@ -277,7 +278,7 @@ def run(options: argparse.Namespace) -> int:
     ports = ProxyPorts(
         options.bind, options.port, options.tls_port, options.unixsocket, options.unixsocketperm,
         options.http_bind, options.http_port, _tls_of_clients(options),
-        connection_options.context_source(options), options.sni, options.replace,
+        connection_options.context_source(options), options.sni, options.replace, become_main,
     )  # fmt: skip
     frontends = [each.frontend(options) for each in provided(lambda module: module.proxy_options)]
     gc.freeze()

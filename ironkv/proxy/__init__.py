@@ -16,6 +16,7 @@ the code in this order:
     requests   says how the proxy must handle each command
     replies    has the replies that the proxy recognizes, changes or makes itself
     frontend   lets one of IronKV's optional modules take over the connections of clients
+    handover   passes the clients to the proxy that replaces this one
     program/   the process: sockets, TLS, signals and metrics
 
 Only `program` touches sockets and clocks. All other code uses `cluster.link.ProxyNetwork`, so that tests and

@@ -10,6 +10,7 @@ import array
 import contextlib
 import os
 import socket
+from collections.abc import Callable
 from typing import Final
 
 FIRST_PASSED: Final = 3
@@ -19,6 +20,36 @@ FIRST_PASSED: Final = 3
 def is_supervised() -> bool:
     """Return whether systemd has started this process, and listens to its notifications."""
     return os.environ.get("NOTIFY_SOCKET", "").startswith(("/", "@"))
+
+
+def is_reload() -> bool:
+    """Return whether `systemctl reload` has started this process, beside the service's main process."""
+    return is_supervised() and "MAINPID" in os.environ
+
+
+def invocation() -> str:
+    """Return the id that all processes of a service share, from its start until it stops or restarts."""
+    return os.environ.get("INVOCATION_ID", "")
+
+
+def fork_main_process() -> Callable[[], None]:
+    """Continue in a child process. Return the function by which it becomes the service's main process.
+
+    `systemctl reload` waits for the parent. That exits with status 0 once the function is called, and with
+    the child's status if the child exits earlier. Call this before any thread or event loop exists.
+    """
+    reader, writer = os.pipe()
+    if child := os.fork():
+        os.close(writer)
+        os._exit(0 if os.read(reader, 1) else os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) or 1)
+    os.close(reader)
+
+    def become_main() -> None:
+        sd_notify(f"MAINPID={os.getpid()}")
+        with contextlib.suppress(OSError), open(writer, "wb") as pipe:  # the parent may have been killed
+            pipe.write(b"R")
+
+    return become_main
 
 
 def sd_notify(state: str, passed: socket.socket | None = None) -> None:

@@ -154,6 +154,14 @@ def _cut_off_proxy(store: IronKV, seconds: float) -> Iterator[None]:
     return _cut_off(store, [node.port for node in store.cluster.nodes], seconds)
 
 
+def _replace_proxy(store: IronKV, seconds: float) -> Iterator[None]:
+    """Replace the proxy again and again, because it is chance what the clients are doing at that moment."""
+    yield
+    ends_at = time.monotonic() + seconds
+    while time.monotonic() < ends_at:
+        store.replace_proxy()
+
+
 def _lose_machine_of_proxy(store: IronKV, seconds: float) -> Iterator[None]:
     """Let the proxy vanish without closing a connection. Another takes its address, as in Kubernetes."""
     assert store.network is not None
@@ -228,6 +236,7 @@ _LONG: Final = (45, 70)
 NO_FAULT: Final = "none"
 STALLING_FOLLOWER: Final = "stalling-follower"
 PROXY_GONE: Final = "proxy-gone"
+PROXY_REPLACED: Final = "proxy-replaced"
 FAULTS: Final = {
     NO_FAULT: Fault("none", _nothing, "healthy", _nothing, _SHORT, stops_writes=False),
     "leader-killed": Fault(
@@ -254,6 +263,10 @@ FAULTS: Final = {
     ),
     "proxy-cut-off": Fault(
         "the proxy is cut off", _cut_off_proxy, "cut off", _cut_off_redis, needs_network=True
+    ),
+    PROXY_REPLACED: Fault(
+        "the proxy is replaced", _replace_proxy, "killed, and started at once", _restart_redis, _SHORT,
+        stops_writes=False,
     ),
     "proxy-restarted": Fault(
         "the proxy is restarted in an outage", _restart_proxy_in_outage, "frozen, and restarted meanwhile",

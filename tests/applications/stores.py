@@ -106,6 +106,18 @@ class IronKV(Store):
         words += ["--port", str(self.port), *(node.address for node in self.cluster.nodes)]
         self.proxy = Program("proxy", words, self._directory)
         self._run(self.proxy)
+        self._proxy_words = words
+        self._replacements = 0
+
+    def replace_proxy(self) -> None:
+        """Start a proxy with `--replace`, and wait until the old one has exited."""
+        old = self.proxy
+        self._replacements += 1
+        self.proxy = Program(
+            f"proxy-{self._replacements}", [*self._proxy_words, "--replace"], self._directory
+        )
+        self._run(self.proxy)
+        wait_for(lambda: old.process() is None, "the old proxy exits", 120)
 
 
 class Redis(Store):

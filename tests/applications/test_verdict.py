@@ -13,6 +13,7 @@ from tests.applications.verdict import (
     EXCUSES,
     HARMS,
     Row,
+    problems_of_replacement,
     problems_with_defaults,
     problems_with_guide,
 )
@@ -87,3 +88,10 @@ def test_the_table_marks_red_cells_and_has_redis_beside_ironkv() -> None:
     red = "**✗ breaks its rule**<br>**2 jobs lost**<br>**1 worker exited**<br>7 errors<br>50 s pause"
     assert f"| {red} | 7 errors<br>50 s pause | not run | not run |" in page
     assert "**✗** While the follower stalled, another client spent 72 %" in page
+
+
+@pytest.mark.parametrize("harm", [*HARMS, "errors"])
+def test_a_replacement_of_the_proxy_has_no_allowance(harm: str) -> None:
+    unnoticed = UNHARMED._replace(errors=0)
+    assert not problems_of_replacement(unnoticed)
+    assert problems_of_replacement(unnoticed._replace(**{harm: 1}))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from tests.applications.faults import PROXY_GONE
+from tests.applications.faults import PROXY_GONE, PROXY_REPLACED
 from tests.applications.load import Counts
 from tests.applications.trial import SLOW_WRITE_S, Outcome, Plan
 from tests.applications.workloads import GUIDE, WORKLOADS
@@ -129,7 +129,9 @@ class Row(NamedTuple):
         for application, settings in self.plan.cells:
             name = f"{application}-{settings}"
             counts = self.ironkv.counts[name]
-            if settings == GUIDE:
+            if self.plan.fault == PROXY_REPLACED:
+                found[name] = problems_of_replacement(counts)
+            elif settings == GUIDE:
                 found[name] = problems_with_guide(application, self.plan.fault, counts)
             else:
                 on_redis = self.redis.counts[name]
@@ -142,6 +144,12 @@ class Row(NamedTuple):
 def problems_with_guide(application: str, fault: str, counts: Counts) -> list[str]:
     """Apply the first rule: with the settings of the guides, nothing goes wrong."""
     return _beyond(_excused(application, fault, counts), counts)
+
+
+def problems_of_replacement(counts: Counts) -> list[str]:
+    """Judge a replacement of the proxy, which no application may notice, whatever its settings."""
+    errors = [f"errors: {counts.errors}, none allowed"] * bool(counts.errors)
+    return _beyond(dict.fromkeys(HARMS, 0), counts) + errors
 
 
 def _excused(application: str, fault: str, counts: Counts) -> dict[str, int]:

@@ -37,6 +37,12 @@ os.execv(sys.argv[2], sys.argv[2:])
 """
 
 
+def _kill(process: int) -> None:
+    with contextlib.suppress(ProcessLookupError):
+        signal.pidfd_send_signal(process, signal.SIGKILL)
+    os.close(process)
+
+
 class Proxies:
     """One proxy after the other, with the same ports. It also plays the part of systemd."""
 
@@ -82,6 +88,19 @@ class Proxies:
                 self.stored[state["FDNAME"]] = self._stack.enter_context(socket.socket(fileno=descriptors[0]))
             if "FDSTOREREMOVE" in state:
                 self.stored.pop(state["FDNAME"]).close()
+
+    def reload(self, main: int, *more: str) -> tuple[int, int]:
+        """Run the unit's ExecReload. Return its exit status, and the id of the service's main process."""
+        variables = {"NOTIFY_SOCKET": self._manager.getsockname(), "MAINPID": str(main)}
+        status = self.start("--replace", *(more or [self.server.address]), **variables).wait(TIMEOUT)
+        self._manager.setblocking(False)
+        with contextlib.suppress(BlockingIOError):
+            while text := self._manager.recv(1000).decode():
+                assert text != "STOPPING=1"
+                if text.startswith("MAINPID="):
+                    main = int(text.removeprefix("MAINPID="))
+                    self._stack.callback(_kill, os.pidfd_open(main))
+        return status, main
 
     def listed(self) -> list[dict[str, object]]:
         return list(tool("status", self.server)[1]["proxies"])

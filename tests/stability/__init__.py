@@ -9,6 +9,7 @@
     test_files        each file of a data directory has a format version, or may be deleted
     test_names        no command, setting, option, exit status or metric of an earlier 1.x has disappeared
     test_json_fields  no field that a subcommand prints with `--json` has disappeared
+    test_passed_clients  a proxy reads and writes the recorded format of a client that it passes on
     contents          reads all data of a cluster with ordinary commands
     opening           starts nodes on a recording, or restores it
     results           replays a log, with the code of any version

@@ -171,7 +171,7 @@ def run(options: argparse.Namespace) -> int:
         for service in outdated:
             advice = "Do a rolling restart: docs/upgrade.md#rolling-restart-and-upgrade"
             if service == PROXY:
-                advice = f"Run `systemctl restart {PROXY}`"
+                advice = f"Run `systemctl reload {PROXY}`"
             print(with_full_paths(f"{machine}: {service} still runs with its old settings. {advice}"))
     if options.json:
         written = [str(file.path) for file in files]

@@ -19,6 +19,7 @@ the files in this order:
     link_keeper       sets up the client's links, passes on push messages, and handles the loss of a link
     invalidations     empties the application's cache if invalidations may have been lost
     attempts          counts the leaders that have failed while running a request
+    passage           moves the client to the proxy that replaces this one, as a `passed_client`
     routing/          chooses the shards for the requests
     pubsub/           keeps the client's subscriptions
 

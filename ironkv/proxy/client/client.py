@@ -9,6 +9,7 @@ below, which share a `ClientContext`. Each component uses only those that are fu
     link_keeper     sets up new links, passes on push messages, and handles the loss of a link
     responder       passes on the replies, and tracks the connection state, such as the database
     size_check      refuses a request that is too large, before it has arrived
+    passage         moves the client to the proxy that replaces this one
     invalidations   empties the application's client-side cache if invalidations may have been lost
 """
 
@@ -25,6 +26,8 @@ from ironkv.proxy.client.dispatcher import Dispatcher
 from ironkv.proxy.client.group_sender import GroupSender
 from ironkv.proxy.client.invalidations import Invalidations
 from ironkv.proxy.client.link_keeper import LinkKeeper
+from ironkv.proxy.client.passage import Passage
+from ironkv.proxy.client.passed_client import PassedClient
 from ironkv.proxy.client.request_queue import RequestQueue
 from ironkv.proxy.client.responder import Responder
 from ironkv.proxy.client.size_check import SizeCheck
@@ -47,8 +50,10 @@ class ProxyClient(ClientPart):
         "_invalidations",
         "_is_scheduled",
         "_keeper",
+        "_passed",
         "_sender",
         "_size_check",
+        "passage",
     )
 
     def __init__(
@@ -69,7 +74,17 @@ class ProxyClient(ClientPart):
         self._keeper = LinkKeeper(client, responder, self._invalidations)
         self._sender = GroupSender(client, responder)
         self._dispatcher = Dispatcher(client, self._sender, responder)
+        self.passage = Passage(client, self._invalidations)
+        self._passed: PassedClient | None = None
+        """What the previous proxy knew about the client, until the connection is open here."""
         client.backends.begin(self._keeper, responder)
+
+    @classmethod
+    def passed(cls, proxy: ProxyCore, make_socket: MakeSocket, passed: PassedClient) -> ProxyClient:
+        """Create a client for a connection of the proxy that this one replaces."""
+        client = cls(proxy, make_socket, passed.state)
+        client._passed = passed
+        return client
 
     @classmethod
     def take_over(cls, socket: ClientSocket, state: ConnectionState, queue: RequestQueue) -> ProxyClient:
@@ -131,10 +146,13 @@ class ProxyClient(ClientPart):
     # -- opening and closing
 
     def on_open(self) -> None:
-        if self._proxy.admit(self):
-            self.advance()
-        else:
+        if not self._proxy.admit(self):
             self._client.reject(TOO_MANY_CLIENTS)
+            return
+        if self._passed is not None:
+            self.passage.arrive(self._passed)
+            self._passed = None
+        self.advance()
 
     def finish(self) -> None:
         self._socket.wind_down()
@@ -264,6 +282,9 @@ class ProxyClient(ClientPart):
             if self._backends.followed != shards.generation and not self._keeper.follow_shards():
                 return
 
+            if self.passage.send is not None and self.passage.leave():
+                return
+
             if socket.blocks_until is not None and self._has_only_blocked():
                 socket.ending = True
 
@@ -328,6 +349,6 @@ class ProxyClient(ClientPart):
             else:
                 order.end(self)
                 self._queue.rest()
-                self._client.is_at_rest = self._client.passes_unseen
+                self._client.is_at_rest = self._client.passes_unseen and self.passage.send is None
                 return
             socket.flush()

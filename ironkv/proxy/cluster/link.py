@@ -297,6 +297,12 @@ class NodeLink(asyncio.Protocol):
         if transport is not None:
             transport.abort()
 
+    def abort_later(self, delay_s: float) -> None:
+        """Keep the connection open for some time, and ignore all that arrives. The owner gets no calls."""
+        self._owner = _NOBODY
+        self._asked = None
+        self._network.call_later(delay_s, self.abort)
+
     def set_waiting(self, is_waiting: bool) -> None:
         """Let the kernel probe the node often while the link waits for a reply, and seldom otherwise."""
         if self._transport is not None and is_waiting != self._is_waiting:

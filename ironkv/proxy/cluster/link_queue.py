@@ -70,6 +70,11 @@ class LinkQueues:
         self._now = now
         self._by_address: dict[NodeAddress, LinkQueue] = {}
 
+    @property
+    def has_backlog(self) -> bool:
+        """Whether a link for which a client waits has not begun to connect yet."""
+        return any(queue.has_backlog for queue in self._by_address.values())
+
     def open(self, address: NodeAddress, owner: LinkOwner, urgency: Urgency) -> QueuedLink:
         """Return a new link, which connects when it is its turn. Requests can be written to it already."""
         if address not in self._by_address:
@@ -94,6 +99,10 @@ class LinkQueue:
     def add(self, link: QueuedLink) -> None:
         self._waiting[link.urgency][link] = None
         self._fill_slots()
+
+    @property
+    def has_backlog(self) -> bool:
+        return any(links for urgency, links in self._waiting.items() if urgency is not Urgency.IDLE)
 
     def is_waiting(self, link: QueuedLink) -> bool:
         """Return whether a link has not begun to connect yet."""

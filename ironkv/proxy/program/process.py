@@ -14,10 +14,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, cast
 
-from ironkv.proxy.client.client import TOO_MANY_CLIENTS
+from ironkv.proxy.client.client import TOO_MANY_CLIENTS, ProxyClient
 from ironkv.proxy.client.client_socket import LINGER_S, ClientSocket, SocketOwner, tune
+from ironkv.proxy.client.passed_client import PassedClient
 from ironkv.proxy.cluster.link import NodeAddress, NodeLink
-from ironkv.proxy.core import TICK_S, ProxyCore, ProxyOptions
+from ironkv.proxy.core import OVERLAP_S, TICK_S, ProxyCore, ProxyOptions
 from ironkv.proxy.frontend import Frontend, MakeFrontend
 from ironkv.proxy.program import socket_handover
 from ironkv.proxy.program.departed_clients import DepartedClients
@@ -67,6 +68,8 @@ class ProxyPorts:
     """Name that the nodes' certificates must have; empty for the host of each address."""
     replaces: bool = False
     """Whether to take over the ports of a proxy that runs with the same address."""
+    become_main: Callable[[], None] | None = None
+    """In `systemctl reload`: tells systemd that this process has replaced the service's proxy."""
 
     @property
     def address(self) -> str:
@@ -171,6 +174,8 @@ class _ClientConnections:
     transports: dict[asyncio.Transport, ClientSocket] = field(default_factory=dict)
     accepted_at: float = -GRACE_S
     """Time of the event loop at which the last one was accepted."""
+    passed_at: float = -OVERLAP_S
+    """Time at which the last one was passed to a new proxy."""
     departed: DepartedClients = field(default_factory=DepartedClients)
 
 
@@ -235,7 +240,7 @@ class _ProxyProcess:
         self._network = self._new_network(ports.tls_to_nodes, ports.sni)
         self._proxy = proxy = ProxyCore(options, self._network)
         self._connections = _ClientConnections()
-        make_socket = partial(_TunedClientSocket, self._connections)
+        self._make_socket = make_socket = partial(_TunedClientSocket, self._connections)
         self._frontend = Frontend(make_socket, proxy)
         if frontend is not None:
             self._frontend = frontend(make_socket, proxy, self._new_network)
@@ -250,14 +255,27 @@ class _ProxyProcess:
         """Whether another process keeps the ports open. A service cannot tell a restart from a stop."""
         self._has_predecessor = False
         """Whether the proxy that this one is to replace still accepts clients."""
+        self._takes_clients = frontend is None
+        """Whether to continue the old proxy's clients. They are the cluster's, and a relay's may not be."""
+        self._successor: socket.socket | None = None
+        """Connection to the proxy that has taken over the ports."""
 
     async def run(self) -> None:
         self._watch_signals()
         self._stack.enter_context(reporting_uncaught_errors(self._proxy.internal_errors.add))
         self._stack.callback(self._proxy.stop)
         self._stack.callback(start_task(return_free_pages()).cancel)
-        name = socket_handover.handover_name(self._ports.address)
-        predecessor = socket_handover.Predecessor.find(name) if self._ports.replaces else None
+        # Only a process of the same service may replace a service's proxy. After any other, systemd would
+        # start the replaced proxy again, and both would accept clients.
+        name = by_address = socket_handover.handover_name(self._ports.address)
+        if systemd.is_supervised():
+            name = socket_handover.handover_name(f"service {systemd.invocation() or self._ports.address}")
+        is_reload = self._ports.become_main is not None
+        predecessor = None
+        if self._ports.replaces:
+            predecessor = socket_handover.Predecessor.find(name if is_reload else by_address)
+        if is_reload and predecessor is None:
+            raise OSError("the running proxy cannot be replaced by a reload: use `systemctl restart`")
         self._has_predecessor = predecessor is not None
         sockets = ListeningSockets(systemd.passed_sockets() if predecessor is None else predecessor.sockets)
         try:
@@ -266,7 +284,8 @@ class _ProxyProcess:
             self._plain.close()
             self._encrypted.close()
             sockets.close(remove_files=not (self._has_successor or self._has_predecessor))
-        systemd.sd_notify("STOPPING=1")
+        if self._successor is None and not self._has_predecessor:  # otherwise the service goes on
+            systemd.sd_notify("STOPPING=1")
         log.info("stopping")
         await self._drain()
 
@@ -306,29 +325,27 @@ class _ProxyProcess:
         listener = None
         try:
             opened = await _open(self._ports, self._proxy.options.fail_fast_port, sockets)
-            # systemd would start a replaced proxy again, and both would accept clients.
-            if socket_handover.IS_SUPPORTED and not systemd.is_supervised():
+            if socket_handover.IS_SUPPORTED:
                 listener = socket_handover.open_handover_socket(name, sockets)
         finally:
             # Also after a failure, because a socket for earlier options may be what occupies the port.
             sockets.drop_unclaimed()
-        sockets.store_in_systemd()
         self._proxy.start()
         if predecessor is not None:
             await self._wait_for_leader()
             if self._stopping.is_set():
                 return
+        sockets.store_in_systemd()
         await self._begin_accepting(opened)
+        if self._ports.become_main is not None:
+            self._ports.become_main()
         if predecessor is not None:
             predecessor.dismiss()
             self._has_predecessor = False
         nodes = " ".join(map(str, self._proxy.options.nodes))
         log.info("listening on %s, forwarding to %s", " ".join(opened.addresses), nodes)
         systemd.sd_notify("READY=1")
-        if listener is None:
-            await self._stopping.wait()
-            return
-        offer = start_task(self._offer_ports(listener, sockets))
+        offer = start_task(self._hand_over(predecessor, listener, sockets))
         await self._stopping.wait()
         offer.cancel()
         await asyncio.wait([offer])  # it must leave its socket before that is closed
@@ -372,11 +389,39 @@ class _ProxyProcess:
         for certificates in self._certificates:
             certificates.request_reload()
 
-    async def _offer_ports(self, listener: socket.socket, sockets: ListeningSockets) -> None:
-        await socket_handover.wait_for_successor(listener, sockets)
+    def _adopt(self, sock: socket.socket, passed: PassedClient) -> None:
+        async def connect() -> None:
+            client = ProxyClient.passed(self._proxy, self._make_socket, passed)
+            try:
+                await asyncio.get_running_loop().connect_accepted_socket(lambda: client.socket, sock)
+            except OSError:  # the client has left on the way
+                sock.close()
+
+        self._network.spawn(connect())
+
+    async def _hand_over(
+        self,
+        predecessor: socket_handover.Predecessor | None,
+        listener: socket.socket | None,
+        sockets: ListeningSockets,
+    ) -> None:
+        """Take the clients of the previous proxy, and then wait for the next proxy."""
+        if predecessor is not None:
+            with contextlib.closing(predecessor):
+                if self._takes_clients:
+                    await predecessor.take_clients(self._proxy, self._adopt)
+        if listener is None:
+            return
+        self._successor = await socket_handover.wait_for_successor(listener, sockets)
         log.info("a new proxy has taken over the ports")
         self._has_successor = True
         self._stopping.set()
+
+    def _let_go(self, client: ClientSocket) -> None:
+        """Close the descriptor of a passed client. The new proxy's descriptor keeps the connection open."""
+        del self._connections.transports[client.transport]
+        self._connections.passed_at = self._network.now()
+        client.transport.abort()
 
     # -- stopping
 
@@ -394,6 +439,9 @@ class _ProxyProcess:
             if self._stop_http is not None:
                 self._stop_http()
             await asyncio.sleep(SETTLE_S)
+            if self._successor is not None:
+                with self._successor:
+                    await socket_handover.pass_clients(self._successor, proxy, self._let_go)
             await self._wait(
                 lambda: not (transports or proxy.clients),
                 self._connections.accepted_at + GRACE_S - self._network.now(),
@@ -411,6 +459,7 @@ class _ProxyProcess:
             return not transports and all(each.confirmed_poll >= poll for each, poll in last_polls.items())
 
         await self._wait(is_done, FAREWELL_S)
+        await asyncio.sleep(self._connections.passed_at + OVERLAP_S - self._network.now())
 
     async def _wait(self, condition: Callable[[], bool], limit_s: float) -> bool:
         """Wait until a condition is true, but at most for `limit_s`. Return whether it is true."""

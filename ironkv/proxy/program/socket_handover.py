@@ -1,12 +1,19 @@
-"""Lets `ironkv proxy --replace` take over the listening sockets of a running proxy, without downtime.
+"""Lets `ironkv proxy --replace` take over the listening sockets and the clients of a running proxy.
 
 Each proxy listens on a Unix socket, the *handover socket*, whose name is derived from the proxy's address.
 The name is in Linux's abstract namespace, so it needs no file, and vanishes with its last descriptor. A
-handover has three steps:
+handover has four steps:
 
 - The new proxy connects. The old proxy sends it all listening sockets, and continues to serve.
 - The new proxy finds the leader, begins to accept clients, and sends READY.
-- The old proxy stops accepting, answers the requests that it has received, and exits.
+- The old proxy stops accepting. Whenever the new proxy is ready for more clients, it sends one byte, which is
+  the newest `passed_client.FORMAT` that it reads. The old proxy sends each client as one byte, the format,
+  with two descriptors: the client's socket, and an anonymous file in memory with the client's state.
+- The old proxy closes the clients that it could not pass, and exits.
+
+The kernel takes a client's message whole or not at all, and the old proxy forgets the client in the same turn
+of its event loop. So no client is ever served by both. If the new proxy dies, the kernel closes the sockets
+in the unread messages. Version 1.0.0rc1 closes the handover connection after READY, on either side.
 
 If the new proxy exits before READY, the old one is not affected. Anybody can connect to an abstract socket,
 or take its name first, so each side checks that the other runs as the same user.
@@ -22,8 +29,14 @@ import os
 import socket
 import struct
 import sys
+from collections.abc import Callable
 from typing import Final
 
+from ironkv.message_pack import Mismatch
+from ironkv.proxy.client.client_socket import ClientSocket
+from ironkv.proxy.client.passed_client import FORMAT, PassedClient, decode_client
+from ironkv.proxy.core import TICK_S, ProxyCore
+from ironkv.proxy.handover import Handover
 from ironkv.proxy.program.sockets import ListeningSockets
 
 log = logging.getLogger(__name__)
@@ -78,8 +91,90 @@ class Predecessor:
 
     def dismiss(self) -> None:
         """Tell the old proxy that this one accepts clients now."""
-        with self._connection, contextlib.suppress(OSError):  # it may have been stopped meanwhile
+        with contextlib.suppress(OSError):  # it may have been stopped meanwhile
             self._connection.send(READY)
+
+    async def take_clients(
+        self, proxy: ProxyCore, adopt: Callable[[socket.socket, PassedClient], None]
+    ) -> None:
+        """Call `adopt` for each client that the old proxy passes, until it has finished or has died."""
+        loop = asyncio.get_running_loop()
+        has_ended = asyncio.Event()
+
+        def receive() -> None:
+            try:
+                while self._receive_client(adopt):
+                    pass
+            except BlockingIOError:
+                return
+            except OSError:  # a proxy that closes with unread bytes resets the connection
+                pass
+            has_ended.set()
+
+        self._connection.setblocking(False)
+        loop.add_reader(self._connection.fileno(), receive)
+        try:
+            while not has_ended.is_set():
+                if not proxy.links.has_backlog:
+                    with contextlib.suppress(OSError):  # only `receive` knows that no client is left
+                        self._connection.send(bytes([FORMAT]))
+                await asyncio.sleep(TICK_S)
+        finally:
+            loop.remove_reader(self._connection.fileno())
+
+    def _receive_client(self, adopt: Callable[[socket.socket, PassedClient], None]) -> bool:
+        """Take one client. Return False after the last one. Raises OSError."""
+        written_in, descriptors, _, _ = socket.recv_fds(self._connection, 1, 2)
+        try:
+            if written_in:
+                _, state = descriptors  # fewer arrive if this process has too many open files
+                with open(state, "rb", closefd=False) as file:
+                    passed = decode_client(file.read())
+                adopt(socket.socket(fileno=descriptors.pop(0)), passed)
+        except (ValueError, Mismatch) as error:
+            log.warning("closing a client of the old proxy, because its state cannot be read: %s", error)
+        finally:
+            for each in descriptors:
+                os.close(each)
+        return bool(written_in)
+
+    def close(self) -> None:
+        self._connection.close()
+
+
+async def pass_clients(
+    connection: socket.socket, proxy: ProxyCore, let_go: Callable[[ClientSocket], None]
+) -> None:
+    """Pass as many clients as possible to the new proxy. `let_go` must close this process's descriptor."""
+
+    def send(client: ClientSocket, passed: bytes) -> bool:
+        try:
+            with open(os.memfd_create("ironkv-client"), "wb") as file:
+                file.write(passed)
+                file.seek(0)
+                descriptors = [client.transport.get_extra_info("socket").fileno(), file.fileno()]
+                socket.send_fds(connection, [bytes([FORMAT])], descriptors)
+        except OSError:  # the new proxy is behind or gone, or the client has just left
+            return False
+        let_go(client)
+        return True
+
+    handover = Handover(proxy, send)
+    refusal = "the new proxy does not take clients: it is of version 1.0.0rc1, or is a relay"
+    while not handover.is_over:
+        try:
+            asked = connection.recv(4096)
+        except BlockingIOError:
+            await asyncio.sleep(TICK_S)
+            continue
+        except OSError:
+            asked = b""
+        if not asked or asked[-1] < FORMAT:
+            handover.end("the new proxy does not know the format" if asked else refusal)
+            return
+        refusal = "the new proxy has exited"
+        handover.call_next()
+    handover.end()
 
 
 def open_handover_socket(name: bytes, sockets: ListeningSockets) -> socket.socket | None:
@@ -99,8 +194,8 @@ def open_handover_socket(name: bytes, sockets: ListeningSockets) -> socket.socke
     return sockets.add(sock)
 
 
-async def wait_for_successor(listener: socket.socket, sockets: ListeningSockets) -> None:
-    """Give the sockets to one new proxy after the other, and return once one of them accepts clients."""
+async def wait_for_successor(listener: socket.socket, sockets: ListeningSockets) -> socket.socket:
+    """Give the sockets to one new proxy after the other. Return the connection to the first that is ready."""
     loop = asyncio.get_running_loop()
     listener.setblocking(False)
     while True:
@@ -111,7 +206,7 @@ async def wait_for_successor(listener: socket.socket, sockets: ListeningSockets)
                     continue
                 socket.send_fds(connection, [b"S"], sockets.lend())
                 if await loop.sock_recv(connection, 1) == READY:
-                    return
+                    return connection.dup()
                 sockets.end_loan()
                 log.warning("the new proxy exited before it was ready, so this proxy keeps running")
         except OSError as error:

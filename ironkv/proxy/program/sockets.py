@@ -75,7 +75,8 @@ class ListeningSockets:
     def store_in_systemd(self) -> None:
         """Let systemd keep the new sockets open while it restarts the proxy."""
         for sock in self._new:
-            systemd.store(sock)
+            if not isinstance(sock.getsockname(), bytes):  # each start has its own handover socket
+                systemd.store(sock)
 
     def lend(self) -> list[int]:
         """Return the descriptors for a new proxy. Until `end_loan`, `close` removes no file."""

@@ -65,7 +65,7 @@ class Exceptions:
         self._spares_timers = cluster.seed in seeds.WITHOUT_FAILING_TIMERS
         self._background_share = 0.0 if self._spares_timers else chance.choice((0.0, 0.0, 0.03, 0.2))
         """Chance that the first run of some background work meets a countdown. The n-th run has 1/n of it."""
-        self._hits_proxy = (
+        self.hits_proxy = (
             cluster.seed not in seeds.WITHOUT_FAILING_PROXY
             and cluster.knobs.chance("failing proxy").random() < 0.5
         )
@@ -116,7 +116,7 @@ class Exceptions:
 
     def run_in_proxy(self, proxies: Proxies, work: Callable[[], None]) -> None:
         """Run the work of a timer of the proxy, perhaps with an exception."""
-        if not (self._hits_proxy and self._is_hit(work)):
+        if not (self.hits_proxy and self._is_hit(work)):
             work()
             return
         try:

@@ -87,3 +87,5 @@ WITHOUT_FAILING_PROXY: Final = frozenset(FAILED[: FAILED.index(509) + 1])
 """Seeds that failed before the timers of the proxy raised exceptions."""
 WITHOUT_USER_EDITS: Final = frozenset(FAILED[: FAILED.index(93148) + 1])
 """Seeds that failed before the users in the settings were edited."""
+NEVER_REPLACED: Final = frozenset(FAILED[: FAILED.index(160161) + 1])
+"""Seeds that failed before the proxy passed its clients to a new one."""

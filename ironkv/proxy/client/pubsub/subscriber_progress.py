@@ -12,6 +12,8 @@ import re
 from math import ceil
 from typing import Final, NamedTuple, TypeAlias
 
+from msgspec import Struct
+
 from ironkv.resp.positions import BEGUN, LOG, numbered_by
 from ironkv.state.commands.table import Args
 
@@ -53,25 +55,22 @@ class LinkMessage(NamedTuple):
         return b"%b%d\r\n%b\r\n" % (type_byte, count, self.items)
 
 
-class SubscriberProgress:
-    """Record of which messages one client has received from one shard."""
+class SubscriberProgress(Struct):
+    """Record of which messages one client has received from one shard. It is part of a `PassedClient`."""
 
-    __slots__ = ("_began_at", "_cluster_id", "_last", "_letters", "_numbers")
+    _began_at: float
+    """Time of `ProxyNetwork.now` before which the client had no subscription.
 
-    def __init__(self, began_at: float) -> None:
-        """`began_at` is a time of `ProxyNetwork.now` before which the client had no subscription.
-
-        `ProxyCore.now` would not do: it leaves out the pauses of the proxy, during which messages do age.
-        """
-        self._began_at = began_at
-        self._numbers: dict[int, int] = {}
-        """Origin -> number up to which the client has all its messages."""
-        self._last: dict[int, tuple[tuple[int, int], set[Name]]] = {}
-        """Origin -> (position of the last message passed on, subscriptions for which it was passed on)."""
-        self._cluster_id = b""
-        """Id of the cluster whose log the numbers refer to."""
-        self._letters = b""
-        """The value of notify-keyspace-events at the node that has last served the client."""
+    `ProxyCore.now` would not do: it leaves out the pauses of the proxy, during which messages do age.
+    """
+    _numbers: dict[int, int] = {}
+    """Origin -> number up to which the client has all its messages."""
+    _last: dict[int, tuple[tuple[int, int], set[Name]]] = {}
+    """Origin -> (position of the last message passed on, subscriptions for which it was passed on)."""
+    _cluster_id: bytes = b""
+    """Id of the cluster whose log the numbers refer to."""
+    _letters: bytes = b""
+    """The value of notify-keyspace-events at the node that has last served the client."""
 
     @property
     def log_index(self) -> int:

@@ -1,0 +1,103 @@
+"""Takes one client out of a proxy that is being replaced, and continues it in the new proxy.
+
+For the client, this is the loss of all its links: the new proxy restores the connection state, and resumes
+the subscriptions, as after a failover. But the old proxy's session stays behind. So a client is passed only
+between two request groups, when none of its unanswered requests can have taken effect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeAlias
+
+from ironkv.message_pack import pack_fast
+from ironkv.proxy.client.client_context import ClientContext, ClientPart
+from ironkv.proxy.client.client_socket import ClientSocket
+from ironkv.proxy.client.invalidations import Invalidations
+from ironkv.proxy.client.passed_client import PassedClient
+from ironkv.state.commands.table import RejectedName
+
+SendClient: TypeAlias = Callable[[ClientSocket, bytes], bool]
+"""Gives a socket and its encoded `PassedClient` to the new proxy. After False, nothing has happened."""
+
+
+class Passage(ClientPart):
+    """One client's way from one proxy to the next."""
+
+    __slots__ = ("_invalidations", "send")
+
+    def __init__(self, client: ClientContext, invalidations: Invalidations) -> None:
+        super().__init__(client)
+        self._invalidations = invalidations
+        self.send: SendClient | None = None
+        """Way to the new proxy, while this client is to take it at the first opportunity."""
+
+    def leave(self) -> bool:
+        """Pass the client to the new proxy if that is possible now. Return whether it is gone."""
+        assert self.send is not None
+        self._socket.flush()
+        self._client.wait_for_tick()  # no event tells, for example, that the output has drained
+        if not self._is_free_to_go():
+            return False
+        current = self._backends.current
+        if self._queue.is_blocked and current.may_interrupt:
+            # A BLPOP may be taking an element at this moment. The next link asks for the outcome, so the
+            # client either gets that element from this proxy, or leaves with a request that has not happened.
+            current.drop_link()
+        if self._socket.closing or not all(backend.is_quiet for backend in self._backends):
+            return self._socket.closing
+        client = self._client
+        passed = PassedClient(
+            token=client.token,
+            id=client.id,
+            state=self._state,
+            bound=None if self._backends.bound is None else self._backends.bound.key,
+            is_target=client.is_target,
+            feeds=self._subscriptions.save(),
+            requests=[*self._requests],
+            shard=current.shard.key,
+            attempts=current.attempts,
+            blocked_at=self._queue.blocked_at,
+            is_amid_pipeline=self._queue.is_amid_pipeline,
+            unparsed=self._socket.unparsed(),
+        )
+        if not self.send(self._socket, pack_fast(passed)):
+            return False
+        self._subscriptions.leave()
+        self._socket.release()
+        return True
+
+    def _is_free_to_go(self) -> bool:
+        """Return whether nothing keeps the client here, except perhaps the requests on its links."""
+        served = self._client.served
+        return (
+            self._socket.may_be_passed
+            and self._client.wave is None
+            and self._subscriptions.is_settled
+            and not self._proxy.subscribe_order.involves(served)
+            # The target of CLIENT TRACKING REDIRECT goes first, or the new proxy would close this client.
+            and self._invalidations.target() in (None, served)
+            and not any(type(args[0]) is RejectedName for args in self._requests)
+        )
+
+    def arrive(self, passed: PassedClient) -> None:
+        """Continue a client of the old proxy. Its `state` is in place already."""
+        client = self._client
+        shards = {shard.key: shard for shard in self._proxy.shards.all}
+        client.token = passed.token
+        client.is_target = passed.is_target
+        if passed.id:
+            client.id = passed.id
+            self._proxy.change_id(client.served, 0, passed.id)
+        if passed.bound is not None:
+            if passed.bound not in shards:
+                self._state.lose_watch()
+            self._backends.bound = shards.get(passed.bound, self._proxy.shards.first)
+        if passed.shard in shards:
+            self._backends.current = self._backends.at(shards[passed.shard])
+            self._backends.current.attempts = passed.attempts
+        self._socket.set_trusted(self._state.is_logged_in)
+        self._queue.load(passed.requests, passed.blocked_at, is_amid_pipeline=passed.is_amid_pipeline)
+        self._socket.put_back(passed.unparsed)
+        self._subscriptions.load(passed.feeds, shards)
+        self._invalidations.invalidate_caches()

@@ -1,0 +1,260 @@
+"""A proxy passes its clients to the proxy that replaces it."""
+
+from __future__ import annotations
+
+import logging
+
+import pytest
+
+from ironkv.admin.client.connection import encode
+from ironkv.proxy.handover import AT_ONCE
+from ironkv.resp.parser import LARGE_BULK, Parser
+from tests.modules.shards.node.conftest import shards  # noqa: F401
+from tests.modules.shards.node.virtual import Shards
+from tests.proxy.replacement import Replacement, replace
+from tests.proxy.sharded import RoutingProxy
+from tests.proxy.test_shards import Stage
+from tests.proxy.virtual import Application, VirtualProxy
+
+
+def leader_of(proxy: VirtualProxy) -> str:
+    return proxy.cluster.leader().id
+
+
+def test_a_client_keeps_its_user_database_protocol_name_and_id(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("ACL SETUSER shop on >secret ~* +@all", "HELLO 3 AUTH shop secret SETNAME till", "SELECT 2")
+    questions = "ACL WHOAMI", "CLIENT GETNAME", "CLIENT ID", "HGETALL h"
+    before = app.ask("HSET h f v", *questions)[1:]
+    assert (before[:2], before[3]) == ([b"shop", b"till"], {b"f": b"v"})
+    new = replace(replace(proxy))
+    assert app.ask(*questions) == before
+    assert new.proxy.client_with_id(before[2]) is not None
+
+
+def test_a_client_without_a_login_gets_none(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("ACL SETUSER default >secret")
+    stranger = proxy.client()
+    replace(proxy)
+    assert stranger.ask("GET k")[0].startswith("-NOAUTH")
+    assert stranger.ask("AUTH secret", "GET k") == [b"OK", None]
+
+
+@pytest.mark.parametrize("when", ["never", "before", "on the way", "after"])
+def test_a_watch_and_an_open_transaction(proxy: VirtualProxy, app: Application, when: str) -> None:
+    replacement = Replacement(proxy)
+    other = replacement.new.client()
+    app.ask("WATCH k", "MULTI", "INCR n")
+    if when == "before":
+        other.ask("SET k 1")
+    elif when == "on the way":
+        replacement.on_the_way = lambda: other.ask("SET k 1")
+    replacement.finish()
+    if when == "after":
+        other.ask("SET k 1")
+    assert app.ask("INCR n", "EXEC") == [b"QUEUED", [1, 2] if when == "never" else None]
+
+
+def test_a_write_in_flight_is_answered_by_the_old_proxy(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("INCR n")
+    replacement = Replacement(proxy)
+    link = proxy.ends_to(leader_of(proxy))[-1]
+    link.is_cut = True
+    app.send("INCR n").send("INCR n")
+    replacement.step()
+    assert not replacement.passed
+    link.is_cut = False
+    link.wake()
+    replacement.finish()
+    assert app.ask("GET n") == [2, 3, b"3"]
+
+
+def test_a_write_in_flight_through_a_failover(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("INCR n")
+    replacement = Replacement(proxy)
+    name = leader_of(proxy)
+    proxy.mute(name)
+    app.send("INCR n")
+    replacement.step()
+    replacement.new.mute(name)
+    proxy.fail_over()
+    replacement.finish()
+    app.send("GET n")
+    proxy.cluster.advance(3000)
+    assert app.take() == [2, b"2"]
+
+
+def test_a_blocked_command_keeps_the_rest_of_its_timeout(proxy: VirtualProxy, app: Application) -> None:
+    began = proxy.now()
+    app.send("BLPOP jobs 5", "PING").send("ECHO unparsed")
+    proxy.cluster.advance(2000)
+    replace(proxy)
+    proxy.cluster.advance(1000 * (began + 4.9 - proxy.now()))
+    assert app.take() == []
+    proxy.cluster.advance(300)
+    assert app.take() == [None, b"PONG", b"unparsed"]
+
+
+@pytest.mark.parametrize("when", ["reply is under way", "on the way", "after"])
+def test_a_blocked_pop_gets_one_element(proxy: VirtualProxy, app: Application, when: str) -> None:
+    replacement = Replacement(proxy)
+    producer = replacement.new.client()
+    app.send("BLPOP jobs 0")
+    if when == "reply is under way":
+        proxy.ends_to(leader_of(proxy))[-1].is_cut = True
+        assert producer.ask("RPUSH jobs a b", "LLEN jobs") == [2, 1]
+    elif when == "on the way":
+        replacement.on_the_way = lambda: producer.ask("RPUSH jobs a b")
+    replacement.finish()
+    if when == "after":
+        producer.ask("RPUSH jobs a b")
+    assert app.take() == [[b"jobs", b"a"]]
+    assert app.ask("LRANGE jobs 0 -1") == [[b"b"]]
+
+
+def test_a_pop_without_a_session_is_not_interrupted(proxy: VirtualProxy, app: Application) -> None:
+    proxy.proxy.shards.first.session.refused(b"default", proxy.proxy.now)
+    app.send("BLPOP jobs 2")
+    replace(proxy)
+    assert app.ask("PING") == [None, b"PONG"]
+
+
+def test_a_blocked_xread_misses_no_entry(proxy: VirtualProxy, app: Application) -> None:
+    replacement = Replacement(proxy)
+    producer = replacement.new.client()
+    app.send("XREAD BLOCK 0 STREAMS s $")
+    replacement.on_the_way = lambda: producer.ask("XADD s 1-1 f v")
+    replacement.finish()
+    assert app.take() == [[[b"s", [[b"1-1", [b"f", b"v"]]]]]]
+
+
+def test_a_subscriber_gets_each_message_once(proxy: VirtualProxy, app: Application) -> None:
+    replacement = Replacement(proxy)
+    publisher = replacement.new.client()
+    app.ask("SUBSCRIBE news", "PSUBSCRIBE n*")
+    counts = publisher.ask("PUBLISH news 1")
+    replacement.on_the_way = lambda: counts.extend(publisher.ask("PUBLISH news 2"))
+    replacement.finish()
+    counts += publisher.ask("PUBLISH news 3")
+    assert [each[-1] for each in app.take()] == [b"1", b"1", b"2", b"2", b"3", b"3"]
+    assert counts == [2, 2, 2]
+    assert app.ask("UNSUBSCRIBE") == [[b"unsubscribe", b"news", 1]]
+
+
+def test_a_subscription_that_is_under_way_is_completed_first(proxy: VirtualProxy, app: Application) -> None:
+    replacement = Replacement(proxy)
+    proxy.connect_s = 0.2
+    app.send("SUBSCRIBE news")
+    replacement.finish().client().ask("PUBLISH news 1")
+    assert app.take() == [[b"subscribe", b"news", 1], [b"message", b"news", b"1"]]
+
+
+def test_a_cache_is_emptied_and_tracked_again(proxy: VirtualProxy, app: Application) -> None:
+    target = proxy.client()
+    (id_,) = target.ask("CLIENT ID")
+    target.ask("SUBSCRIBE __redis__:invalidate")
+    app.ask(f"CLIENT TRACKING ON REDIRECT {id_}", "GET k")
+    new = replace(proxy)
+    assert {each[-1] for each in target.take()} == {None}
+    assert app.ask("GET k") == [None]
+    new.client().ask("SET k 1")
+    assert target.take()[-1][-1] == [b"k"]
+
+
+def test_half_a_request_goes_along(proxy: VirtualProxy, app: Application) -> None:
+    wire = encode([b"SET", b"k", b"v" * 2 * LARGE_BULK])
+    app.raw(wire[:-1000])
+    replace(proxy)
+    assert app.raw(wire[-1000:]).ask("STRLEN k") == [b"OK", 2 * LARGE_BULK]
+
+
+def test_a_parser_can_be_continued_at_every_byte() -> None:
+    requests = [[b"SET", b"k", b"a\r\nb"], [b"PING"], [b"GET", b""]]
+    wire = encode(requests[0]) + b"PING\r\n" + encode(requests[2])
+    for cut in range(1, len(wire)):
+        old = Parser()
+        assert old.feed(wire[:cut]) + Parser().feed(old.unparsed() + wire[cut:]) == requests
+
+
+def test_unsent_output_is_not_left_behind(proxy: VirtualProxy, app: Application) -> None:
+    replacement = Replacement(proxy)
+    app.end.pause_reading()
+    app.send("ECHO late")
+    replacement.step()
+    assert not replacement.passed
+    app.end.resume_reading()
+    replacement.finish()
+    assert app.ask("PING") == [b"late", b"PONG"]
+
+
+def test_a_request_that_waits_in_an_outage_is_passed(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("INCR n")
+    replacement = Replacement(proxy)
+    cluster = proxy.cluster
+    for name in cluster.names:
+        proxy.kill(name)
+        for end in replacement.new.ends_to(name):
+            end.peer.vanish()
+    cluster.advance(100)
+    app.send("INCR n")
+    replacement.finish()
+    cluster.boot()
+    cluster.elect()
+    cluster.advance(1000)
+    assert app.take() == [2]
+
+
+@pytest.mark.extended
+def test_clients_wait_for_their_turn_in_the_old_proxy(proxy: VirtualProxy) -> None:
+    workers = [proxy.client().send("BLPOP jobs 0") for _ in range(4 * AT_ONCE)]
+    replacement = Replacement(proxy)
+    replacement.new.connect_s = 1.0
+    for _ in range(20):
+        replacement.step()
+    assert 0 < len(replacement.passed) < len(workers)
+    replacement.new.connect_s = 0
+    new = replacement.finish()
+    new.cluster.advance(1000)
+    new.client().ask("RPUSH jobs" + " a" * len(workers))
+    assert all(each.take() == [[b"jobs", b"a"]] for each in workers)
+
+
+def test_a_client_stays_if_the_new_proxy_cannot_take_it(proxy: VirtualProxy, app: Application) -> None:
+    replacement = Replacement(proxy)
+    replacement.takes_clients = False
+    app.send("BLPOP jobs 0")
+    replacement.step()
+    replacement.handover.end()
+    replacement.new.client().ask("RPUSH jobs a")
+    proxy.cluster.advance(300)
+    assert app.take() == [[b"jobs", b"a"]]
+
+
+@pytest.mark.extended
+def test_the_log_says_who_is_closed(proxy: VirtualProxy, caplog: pytest.LogCaptureFixture) -> None:
+    idle, encrypted, stuck = (proxy.client() for _ in range(3))
+    encrypted.connection.has_tls = True
+    stuck.end.pause_reading()
+    stuck.send("PING")
+    with caplog.at_level(logging.INFO, "ironkv.proxy.handover"):
+        replace(proxy)
+    assert [each.message for each in caplog.records if each.name == "ironkv.proxy.handover"] == [
+        "passed 1 clients to the new proxy",
+        "closing 1 clients instead of passing them, because they use TLS",
+        "closing 1 clients instead of passing them, because they did not come to rest in time",
+    ]
+    assert encrypted.is_closed
+    assert idle.ask("PING") == [b"PONG"]
+
+
+@pytest.mark.extended
+def test_with_shards(shards: Shards) -> None:  # noqa: F811
+    stage = Stage(shards)
+    subscriber, worker = stage.proxy.client(), stage.proxy.client()
+    stage.ask("SUBSCRIBE news", app=subscriber)
+    stage.ask("BLPOP {a}jobs 0", app=worker)
+    stage.ask("WATCH a", "MULTI", "INCR a")
+    replacement = Replacement(stage.proxy, RoutingProxy(shards))
+    replacement.finish()
+    assert stage.ask("PUBLISH news 1", "RPUSH {a}jobs x", "EXEC")[-1] == [1, 1, 1]
+    assert subscriber.take() == [[b"message", b"news", b"1"]]
+    assert worker.take() == [[b"{a}jobs", b"x"]]

@@ -1,0 +1,115 @@
+"""Real proxies pass their clients, with `--replace` and in a reload under systemd."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from ironkv import exit_status
+from ironkv.admin.client.connection import encode
+from ironkv.admin.local.cluster import TIMEOUT
+from ironkv.proxy.client.passed_client import FORMAT
+from ironkv.proxy.program import socket_handover
+from ironkv.testing import wait_for
+from tests.proxy.test_restart import Proxies, proxies, pytestmark  # noqa: F401
+
+
+def expect(sock: socket.socket, wire: bytes) -> None:
+    received = b""
+    while len(received) < len(wire) and (more := sock.recv(len(wire) - len(received))):
+        received += more
+    assert received == wire
+
+
+@contextlib.contextmanager
+def clients_that_stay(proxies: Proxies) -> Iterator[None]:  # noqa: F811
+    """Keep a blocked client, a subscriber, an open transaction and a stream of writes connected."""
+    ended = threading.Event()
+
+    def stream(sock: socket.socket) -> int:
+        """Keep requests in flight, and half a request on its way."""
+        request = encode([b"INCR", b"n"])
+        count = 0
+        sock.sendall(request * 20 + request[:9])
+        while not ended.is_set():
+            sock.sendall(request[9:] + request[:9])
+            count += 1
+            expect(sock, b":%d\r\n" % count)
+        return count
+
+    with contextlib.ExitStack() as stack:
+        worker, subscriber, busy = (stack.enter_context(proxies.connect()) for _ in range(3))
+        idle = stack.enter_context(proxies.connect(unix=True))
+        worker.sendall(b"BLPOP jobs 0\r\n")
+        subscriber.sendall(b"SUBSCRIBE news\r\n")
+        expect(subscriber, b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n")
+        idle.sendall(b"WATCH jobs\r\nMULTI\r\nRPUSH jobs a\r\n")
+        expect(idle, b"+OK\r\n+OK\r\n+QUEUED\r\n")
+        streaming = stack.enter_context(ThreadPoolExecutor(1)).submit(stream, busy)
+        try:
+            yield
+        finally:
+            ended.set()
+        assert streaming.result()
+        idle.sendall(b"DISCARD\r\nRPUSH jobs b\r\nPUBLISH news x\r\n")
+        expect(idle, b"+OK\r\n:1\r\n:1\r\n")
+        expect(worker, b"*2\r\n$4\r\njobs\r\n$1\r\nb\r\n")
+        expect(subscriber, b"*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$1\r\nx\r\n")
+
+
+@pytest.mark.extended
+def test_clients_stay_connected_through_two_replacements(proxies: Proxies) -> None:  # noqa: F811
+    old = proxies.replace()
+    wait_for(proxies.listed, "the proxy runs", pause=0.2)
+    with clients_that_stay(proxies):
+        for _ in range(2):
+            new = proxies.replace()
+            assert old.wait(TIMEOUT) == 0
+            old = new
+
+
+@pytest.mark.slow
+def test_a_reload_under_systemd(proxies: Proxies) -> None:  # noqa: F811
+    old = proxies.start_as_service()
+    with clients_that_stay(proxies):
+        failed = proxies.reload(old.pid, "--failover-timeout=0.5", "127.0.0.1:1")
+        assert failed == (exit_status.UNAVAILABLE, old.pid)
+        assert proxies.replace().wait(TIMEOUT) == exit_status.UNAVAILABLE, "it is not part of the service"
+        status, main = proxies.reload(old.pid)
+        assert (status, old.wait(TIMEOUT)) == (0, 0)
+        assert main != old.pid
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("asks_for", "reason"),
+    [(b"", "does not take clients"), (b"\0", "does not know the format"), (bytes([FORMAT]), "")],
+)
+def test_a_successor_that_serves_no_client(
+    proxies: Proxies,  # noqa: F811
+    capfd: pytest.CaptureFixture[str],
+    asks_for: bytes,
+    reason: str,
+) -> None:
+    """It is of version 1.0.0rc1, reads another format, or dies with the client in its socket."""
+    old = proxies.replace()
+    wait_for(proxies.listed, "the proxy runs", pause=0.2)
+    with proxies.connect() as client:
+        client.sendall(b"PING\r\n")
+        expect(client, b"+PONG\r\n")
+        with socket.socket(socket.AF_UNIX) as successor:
+            successor.settimeout(TIMEOUT)
+            successor.connect(socket_handover.handover_name(f"127.0.0.1 {proxies.port}"))
+            successor.recv(1)
+            successor.send(socket_handover.READY + asks_for)
+            if asks_for:
+                assert successor.recv(1, socket.MSG_PEEK) == (b"" if reason else asks_for)
+        assert client.recv(1) == b""
+    assert old.wait(TIMEOUT) == 0
+    expected = f"closing 1 clients instead of passing them, because the new proxy {reason}"
+    assert (expected if reason else "passed 1 clients") in "".join(capfd.readouterr())
