@@ -145,7 +145,7 @@ PLANTS = (
     Plant(
         "archive: an uploader trusts its position after a pause",
         "modules/archive/store/uploader.py",
-        "elif reading.entries and time.monotonic() > self._trusted_until:",
+        "elif reading.entries and not self._is_still_end(position):",
         "elif False:",
         COPIES,
     ),

@@ -34,7 +34,7 @@ from ironkv.config.archive_url import folder_of
 from ironkv.errors import FatalError
 from ironkv.modules.archive.cli import backups, restore_shards
 from ironkv.modules.archive.cli.restore_steps import NEWEST, NewShard, sections_of_archive, write_shards
-from ironkv.modules.archive.store import histories, verification
+from ironkv.modules.archive.store import histories, lifecycle, verification
 from ironkv.modules.archive.store.bucket import Bucket, Missing
 from ironkv.modules.archive.store.catalog import Catalog, OutOfReach, Point, shown_time
 from ironkv.modules.archive.store.cluster_choice import ClusterChoice
@@ -354,9 +354,27 @@ def verify(options: argparse.Namespace) -> int:
         facts["problems"].append(problem)
         if not options.json:
             line(f"problem: {problem}")
+    _check_lifecycle(found[0].archive.bucket)
     if options.json:
         output.as_json(facts)
     return exit_status.FATAL_ERROR if facts["problems"] else 0
+
+
+def _check_lifecycle(bucket: Bucket) -> None:
+    """Warn about a bucket that keeps all deleted objects. That is no problem for a restore."""
+    if not lifecycle.is_versioned(bucket):
+        return
+    has_rule = lifecycle.removes_old_versions(bucket)
+    if has_rule is None:
+        output.note(
+            "the bucket has versioning, and its lifecycle rules cannot be read. Make sure that one of them "
+            f"removes old versions and delete markers ({lifecycle.GUIDE})"
+        )
+    elif not has_rule:
+        output.warn(
+            "the bucket has versioning, but no lifecycle rule that removes both old versions and delete "
+            f"markers. Its size and the time of each listing grow for ever: add that rule ({lifecycle.GUIDE})"
+        )
 
 
 def _outdated(facts: dict[str, Any], max_age_s: float | None) -> Iterator[str]:

@@ -7,7 +7,6 @@ URL.
 
 from __future__ import annotations
 
-import os
 import re
 import secrets
 import time
@@ -21,9 +20,9 @@ from urllib.parse import unquote
 
 from ironkv.config.archive_url import normalized
 from ironkv.modules.archive.store.encryption import optional
+from ironkv.modules.archive.store.store_variables import allows_http, variables_problem
 from ironkv.storage.flush import flush, sync_directory, sync_own_name
 
-ENDPOINTS: Final = ("AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AZURE_STORAGE_ENDPOINT")
 SILENCE_TIMEOUT: Final = timedelta(seconds=20)
 """Time without any data after which a download fails. A download that makes progress may take any time."""
 SMALL_BYTES: Final = 1 << 20
@@ -74,6 +73,9 @@ class Bucket:
         self._timeouts: Counter[int] = Counter()
         """Number of uploads that have timed out, by the bit length of their size."""
         self._directory = Path(unquote(self.url.removeprefix("file://"))) if url.startswith("file:") else None
+        self._scheme = self.url.partition(":")[0]
+        if self._directory is None and (problem := variables_problem(self._scheme)):
+            raise BucketError(f"{self.url}: {problem}")
         with self._explained(""):
             if self._directory is None:
                 self._store = self._connect(timeout=timedelta(days=1), read_timeout=SILENCE_TIMEOUT)
@@ -85,7 +87,10 @@ class Bucket:
             self._store = self._stores.LocalStore(self._directory)
 
     def _connect(self, **timeouts: timedelta) -> Any:
-        return self._stores.from_url(self.url, client_options=_options() | timeouts, retry_config=RETRIES)
+        options: dict[str, object] = {"connect_timeout": CONNECT_TIMEOUT, **timeouts}
+        if allows_http(self._scheme):
+            options["allow_http"] = True
+        return self._stores.from_url(self.url, client_options=options, retry_config=RETRIES)
 
     def where(self, name: str) -> str:
         """Return the URL of an object, for messages."""
@@ -106,6 +111,13 @@ class Bucket:
             denials = PermissionError | errors.PermissionDeniedError | errors.UnauthenticatedError
             is_denied = isinstance(error, denials) or "403 Forbidden" in reason
             raise (Denied if is_denied else Unavailable)(text) from None
+        except BaseException as error:
+            if type(error).__name__ != "PanicException":  # a panic of Rust, whose class cannot be imported
+                raise
+            raise BucketError(
+                f"{self.where(name)}: no request can be built: check the environment variables of the store "
+                "for spaces and special characters"
+            ) from None
 
     def sizes(self) -> dict[str, int]:
         """Return the sizes of all objects in bytes."""
@@ -122,6 +134,18 @@ class Bucket:
                     elif each.is_file() and "#" not in each.name:  # obstore's name for an unfinished file
                         found.append({"path": each.name, "size": each.stat().st_size})
             return {each["path"]: each["size"] for each in found}
+
+    def sizes_after(self, folder: str, start: str) -> dict[str, int]:
+        """Return the sizes of those objects in a folder whose names within it sort after `start`."""
+        with self._explained(folder):
+            found = self._library.list(self._store, folder, offset=f"{folder}/{start}").collect()
+        return {each["path"]: each["size"] for each in found}
+
+    def version_of(self, name: str) -> str | None:
+        """Return the store's ID for the current version of an object, if it has one."""
+        with self._explained(name):
+            version: str | None = self._library.head(self._store, name)["version"]
+        return version
 
     @property
     def is_directory(self) -> bool:
@@ -229,11 +253,3 @@ def _for_display(reason: str) -> str:
     if not is_xml:
         return line
     return text + ": ".join(re.findall(r"<(?:Code|Message)>([^<]*)", document))
-
-
-def _options() -> dict[str, Any]:
-    """Return the options of the HTTP client. An endpoint that the operator wrote with http:// is allowed."""
-    endpoints = [os.environ.get(name, "") for name in ENDPOINTS]
-    return {"connect_timeout": CONNECT_TIMEOUT} | (
-        {"allow_http": True} if any(e.startswith("http://") for e in endpoints) else {}
-    )

@@ -54,9 +54,21 @@ def recipients(text: str) -> Keys:
 def identities(text: str) -> Keys:
     """Parse a file of age-keygen, or a private SSH key without a passphrase. Raises ValueError."""
     age = optional("pyrage")
-    with suppress(age.IdentityError):
-        if text.startswith("-----BEGIN"):
+    if text.startswith((MAGIC.decode(), "-----BEGIN AGE ENCRYPTED FILE")):
+        raise ValueError(
+            "the key has a passphrase, which IronKV cannot ask for: make a copy without it by `age --decrypt "
+            "--output COPY KEY`, use the copy, and then delete it"
+        )
+    if text.startswith("-----BEGIN"):
+        try:
             return [age.ssh.Identity.from_buffer(text.encode())]
+        except age.IdentityError as error:
+            if re.search("decrypted first|Encrypted", str(error)) or "ENCRYPTED PRIVATE KEY" in text:
+                raise ValueError(
+                    "the SSH key has a passphrase, which IronKV cannot ask for: copy the file, remove the "
+                    "passphrase by `ssh-keygen -p -N '' -f COPY`, use the copy, and then delete it"
+                ) from None
+    with suppress(age.IdentityError):
         if keys := [age.x25519.Identity.from_str(line) for line in _lines(text)]:
             return keys
     raise ValueError("not a private key of age (AGE-SECRET-KEY-...) or SSH")

@@ -141,6 +141,8 @@ class Archive:
         """Id of the cluster, from archive.json or else from the first object that is read."""
         self.origins: tuple[Origin, ...] = ()
         self.description: Description | None = None
+        self._tail_first = 0
+        """First entry of the newest segment that is known. `ends_with` lists the log from there."""
         """Content of archive.json at the last call of `catalog`; None if it is missing or damaged."""
         self.branch = ""
         """Id of the branch that `bucket` is; empty if that is the folder of the cluster's log itself."""
@@ -221,8 +223,22 @@ class Archive:
             )
         known = (description.has_entry, description.gap_ends) if description else (0, ())
         catalog = Catalog(self.bucket.sizes(), *known)
+        self._tail_first = max((each.first for each in catalog.segments), default=0)
         # A listing is not atomic: it may miss both some segments and the one that replaces them meanwhile.
         return Catalog(self.bucket.sizes(), *known) if catalog.problems() else catalog
+
+    def ends_with(self, point: Point) -> bool:
+        """Return whether the folder is sure to have `point` and nothing later. Only its end is listed.
+
+        A whole listing takes long in a large archive, above all if the bucket keeps a marker for each deleted
+        object. A wrong `_tail_first` can only make the result False.
+        """
+        tail = Catalog(
+            self.bucket.sizes_after("log", f"{self._tail_first:016}")
+            | self.bucket.sizes_after("snapshots", f"{point.entry:016}")
+        )
+        ends = [each.end for each in tail.segments] + [each.point for each in tail.snapshots]
+        return point in ends and all(end == point or end.entry < point.entry for end in ends)
 
     # -- writing
 
@@ -318,6 +334,7 @@ class Archive:
         segment = Segment(after.entry + 1, end_of(after, entries))
         data = zstandard.compress(pack_fast(entries), level=1)
         self._put(segment.name, [self._frame((segment.first, segment.end.entry), after_ms, data)])
+        self._tail_first = segment.first
         return segment.end
 
     def put_skips(self, skips: Sequence[Skip]) -> None:
@@ -335,6 +352,8 @@ class Archive:
     def put_joined(self, run: Sequence[Segment], frames: Sequence[Frame]) -> None:
         """Write the frames of adjacent segments as one."""
         self._put(Segment(run[0].first, run[-1].end).name, frames)
+        if run[-1].end.entry >= self._tail_first:  # the last segment is among those that this one replaces
+            self._tail_first = run[0].first
 
     def snapshot_parts(
         self, point: Point, file: IO[bytes], *, is_start: bool, twin: Snapshot | None = None

@@ -64,7 +64,7 @@ This applies if the known cluster cannot be reached, and another one answers at 
 election or a restart of all nodes takes less time.
 """
 TRUSTED_S: Final = 3.0
-"""Seconds without an upload after which the uploader lists the folder again before it writes.
+"""Seconds without an upload after which the uploader lists the end of the folder before it writes.
 
 A clone of the cluster may have appended to the folder in that pause. It cannot do so while uploads continue,
 because its log does not have the newly uploaded entries.
@@ -326,7 +326,7 @@ class Uploader:
             self.maintenance.proof = Proof(self.archive, position)
             self._checked = source.connections
             self._stamp_ms = next(map(stamp_of, source.read(position.entry).entries), 0)
-        elif reading.entries and time.monotonic() > self._trusted_until:
+        elif reading.entries and not self._is_still_end(position):
             self.has_resumed = False
             return False
         self._update_description()
@@ -353,6 +353,10 @@ class Uploader:
         if not reading.is_current:  # it may be cut off, and would then have nothing new for ever
             raise NodeError(f"{source.address} cannot reach a leader")
         return position.entry >= reading.applied
+
+    def _is_still_end(self, position: Point) -> bool:
+        """Return whether nobody else can have appended to the folder (`TRUSTED_S`)."""
+        return time.monotonic() <= self._trusted_until or self.archive.ends_with(position)
 
     def _has(self, point: Point) -> bool | None:
         """Return whether an archived point is in the node's log, or None if the node cannot tell."""
