@@ -25,7 +25,7 @@ jobs:
   publish:
     needs: [check, machine-loss]
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
+    timeout-minutes: 45
     permissions:
       contents: write
       packages: write
@@ -33,12 +33,17 @@ jobs:
       GH_TOKEN: ${{ github.token }}
       IMAGE: ${{ vars.IMAGE }}
       CHARTS: ${{ vars.CHARTS }}
+      ARCHITECTURES: amd64 arm64
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - name: Compare the tag with the version
         run: test "$GITHUB_REF_NAME" = "v$(python3 -c 'import ironkv; print(ironkv.__version__)')"
+      - uses: docker/setup-qemu-action@v3
+        if: ${{ vars.IMAGE != '' }}
+        with:
+          platforms: arm64
       - name: Build
         run: |
           tools/release "${IMAGE:---no-image}"

@@ -127,6 +127,26 @@ def test_only_a_final_release_is_the_latest(version: str, tags: list[str], kind:
     assert notes == f"of {version}"
 
 
+def test_workflow_publishes_one_image_for_amd64_and_arm64(tmp_path: Path) -> None:
+    tree = tmp_path / "tree"
+    committed_copy(tree)
+    (tree / "CHANGELOG.md").write_text(f"## {__version__}\nnotes\n")
+    run(*COMMIT, "--all", cwd=tree)
+    for name in ("docker", "helm", "gh"):
+        (tmp_path / name).write_text(f'#!/bin/bash\necho {name} "$@"\n')
+        (tmp_path / name).chmod(0o755)
+    workflow = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())
+    environment = {**clean(), "BUILDER": "docker", "PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    environment["ARCHITECTURES"] = workflow["jobs"]["publish"]["env"]["ARCHITECTURES"]
+    image = f"{IMAGE}:{CHART_VERSION}"
+    amd64, arm64 = (f"{image}-{commit_of(tree)}-{each}" for each in ("amd64", "arm64"))
+    built = run("tools/release", IMAGE, cwd=tree, environment=environment)
+    assert re.findall(r"-t (\S+) --platform (\S+)", built) == [(amd64, "linux/amd64"), (arm64, "linux/arm64")]
+    said = run("tools/release", "--publish", IMAGE, cwd=tree, environment=environment)
+    assert said.startswith(f"docker push {amd64}\ndocker push {arm64}\n")
+    assert f"docker manifest create {image} {amd64} {arm64}\ndocker manifest push {image}\n" in said
+
+
 def commit_of(release: Path) -> str:
     return run("git", "rev-parse", "HEAD", cwd=release)[:7]
 
