@@ -452,7 +452,7 @@ metadata:
     app.kubernetes.io/version: 1.0.0-rc.1
   annotations:
     ironkv/volume-size: "20Gi"
-    ironkv/pod-checksum: "a58b90a05c8c"
+    ironkv/pod-checksum: "2977b540d58f"
 spec:
   serviceName: ironkv-nodes
   replicas: 3
@@ -544,7 +544,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readyz, port: http, scheme: HTTP}
+            httpGet: {path: "/readyz?min_ready_s=30", port: http, scheme: HTTP}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2

@@ -11,8 +11,10 @@ Whether the cluster as a whole needs an operator is a different question, which 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from math import inf
 from typing import Any, Final
 
+from ironkv.system import clock
 from ironkv.system.progress import progress
 
 LOOP_BLOCKED_S: Final = 30.0
@@ -45,6 +47,30 @@ def readiness(stats: Mapping[str, Any]) -> Checks:
         "warm": stats["warm_up"]["work"] if stats["warm_up"]["delays_readiness"] else "",
         **_history(stats),
     }
+
+
+class DelayedReadiness:
+    """Readiness that begins some time after the node has first passed the probe: `/readyz?min_ready_s=30`.
+
+    Kubernetes before 1.34 ignores `minReadySeconds` for pods that start in parallel, and stops the next node
+    as soon as this one is ready. The delay applies once. A probe's `successThreshold` would apply again after
+    each election, and take all nodes out of their service for that long.
+    """
+
+    def __init__(self) -> None:
+        self._first_s = inf
+        """Monotonic time at which the node first passed the probe."""
+
+    def checks(self, stats: Mapping[str, Any], wait_s: int) -> Checks:
+        checks = readiness(stats)
+        if failures(checks):
+            return checks
+        now_s = clock.boot_s()
+        # No other node could serve the clients of a cluster's only voter while it waits.
+        self._first_s = -inf if stats["raft"]["reads_alone"] else min(self._first_s, now_s)
+        if (ready_s := now_s - self._first_s) < wait_s:
+            checks["settled"] = f"ready for {int(ready_s)} s, and min_ready_s is {wait_s}"
+        return checks
 
 
 def _leader(stats: Mapping[str, Any]) -> str:

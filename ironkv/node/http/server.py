@@ -70,6 +70,7 @@ class HttpServer:
         self._console = Console(settings, source, self._ask, self._peers, self._findings)
         self._next_stats: asyncio.Task[dict[str, Any]] | None = None
         """The collection of the stats that has not begun yet."""
+        self._readiness = health.DelayedReadiness()
         self._collecting = asyncio.Lock()
         self._collected_at = 0.0
         self._next_scrape: asyncio.Task[metrics.MetricsPage] | None = None
@@ -194,7 +195,10 @@ class HttpServer:
         return _verdict(request, "livez", health.liveness(self._source.silent_s()))
 
     async def _readyz(self, request: web.Request) -> web.Response:
-        return _verdict(request, "readyz", health.readiness(await self._current()))
+        wait = request.query.get("min_ready_s", "0")
+        if not (wait.isdecimal() and len(wait) <= 5):
+            raise web.HTTPBadRequest(text="min_ready_s must be a number of seconds from 0 to 99999\n")
+        return _verdict(request, "readyz", self._readiness.checks(await self._current(), int(wait)))
 
     async def _leader(self, request: web.Request) -> web.Response:
         return _verdict(request, "leader", health.leadership(await self._current()))
