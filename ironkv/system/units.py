@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
+
 
 def size(count: int) -> str:
     """Return a number of bytes with a unit, such as `1.5 MiB`."""
@@ -19,3 +21,11 @@ def duration(seconds: float) -> str:
         if seconds >= 2 * unit:
             return f"{seconds / unit:.0f} {name}"
     return f"{seconds:.0f} s"
+
+
+def as_unix_seconds(number: int) -> str:
+    """Return advice for a log index beyond the log that looks like a Unix time in seconds; else nothing."""
+    if not 10**9 <= number < 4 * 10**9:
+        return ""
+    moment = datetime.fromtimestamp(number, UTC)
+    return f"{number} is read as a log index. If you mean Unix seconds, write {moment:%Y-%m-%dT%H:%M:%SZ}"

@@ -10,20 +10,37 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, Self, TypeAlias
 
-from ironkv.cli.arguments import UnixMs
+from ironkv.cli.arguments import UnixMs, WithinEntry
 from ironkv.cli.failure import Refused
-from ironkv.cli.output import Report, utc_time
+from ironkv.cli.output import Report, note, utc_time
+from ironkv.errors import DamagedEntry
 from ironkv.modules.registry import provided
 from ironkv.raft.messages import BATCH, Entry
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.snapshots.store import Manifest
+from ironkv.system.units import as_unix_seconds
 
 _NEVER_MS: Final = 1 << 62
 """Time of an entry that does not exist."""
+_LOOK_BACK: Final = 16
+"""Number of entries among which a message looks for one that has a time."""
+
+
+def _shown(point: int) -> str:
+    return utc_time(point) if isinstance(point, UnixMs) else str(point)
+
+
+def note_understood(option: str, given: int, entry: object, written_ms: int) -> None:
+    """Print what an option such as `--at` stands for. A time without a zone may not be the intended one."""
+    asked = f"{option} {utc_time(given)}" if isinstance(given, UnixMs) else option
+    meaning = ": the data is that of" if option == "--at" else " is"
+    written = f", written at {utc_time(written_ms)}" if written_ms else ""
+    note(f"{asked}{meaning} entry {entry}{written}")
 
 
 def silent(doing: str, done: float | None) -> None:
@@ -90,6 +107,11 @@ class DataSource(ABC):
         """Index of the last entry, committed or not."""
         return self.manifests[-1].index
 
+    @property
+    def last_listed(self) -> int:
+        """Index of the last entry that `ironkv dump --log` can show."""
+        return self.last
+
     def entries(self, first: int = 0, last: int = 1 << 62) -> Iterator[Entry]:
         """Yield the entries from `first` to `last`, inclusive."""
         return iter(())
@@ -130,17 +152,74 @@ class DataSource(ABC):
         """
         if at is None:
             return self.committed if certain else self.last
-        index = self._index_at(at) if isinstance(at, UnixMs) else at
+        index = self.index_at(at)
+        place = f"{index}:{at.position}" if isinstance(at, WithinEntry) else index
+        note_understood("--at", at, place, self._time_until(index))
+        return index
+
+    def index_at(self, at: int) -> int:
+        """Return the last entry to apply for the option `--at`. Raises Refused."""
+        index = self._index_at_time(at) if isinstance(at, UnixMs) else at
         first, last = self.reach
         if not first <= index <= last and all(each.index != index for each in self.manifests):
-            entries = f"entries {first} to {last}" if first < last else f"entry {last}"
+            advice = as_unix_seconds(at)
             raise Refused(
-                f"--at {utc_time(at) if isinstance(at, UnixMs) else at} is out of reach: {self.path} can "
-                f"only rebuild the data as of {entries}"
+                f"--at {_shown(at)} is out of reach: {self.path} can only rebuild the data as of "
+                f"{self._range(first, last)}{f'. {advice}' if advice else ''}"
             )
         return index
 
-    def _index_at(self, time_ms: int) -> int:
+    def chosen_range(self, start: int, end: int | None) -> tuple[int, int]:
+        """Return the first and the last entry for the options `--from` and `--to`. Raises Refused.
+
+        Each option is a log index or a `UnixMs`. Without the options, `start` is 0 and `end` is None.
+        """
+        first = self.last_index_until(start - 1) + 1 if isinstance(start, UnixMs) else start
+        last = self.last_index_until(end) if isinstance(end, UnixMs) else end
+        last = self.last_listed if last is None else last
+        wrong = None
+        if start and first > self.last_listed:
+            wrong = "--from", start
+        elif end is not None and last > self.last_listed and as_unix_seconds(end):
+            wrong = "--to", end
+        if wrong:
+            advice = as_unix_seconds(wrong[1])
+            raise Refused(
+                f"{wrong[0]} {_shown(wrong[1])} is after the end of the log: {self.path} has "
+                f"{self._range(self.first_entry, self.last_listed)}{f'. {advice}' if advice else ''}"
+            )
+        # The listing shows the time of each entry, so only a time needs an explanation.
+        if isinstance(start, UnixMs):
+            note_understood("--from", start, first, self._time_until(first))
+        if isinstance(end, UnixMs):
+            note_understood("--to", end, last, self._time_until(last))
+        return first, last
+
+    def _range(self, first: int, last: int) -> str:
+        """Return a text such as `entries 3 to 9 (TIME to TIME)`."""
+        if first > last:
+            return "no entries"
+        indexes = [*dict.fromkeys((first, last))]
+        times = [self._time_until(each) for each in indexes]
+        with suppress(DamagedEntry):
+            times[0] = times[0] or self._time_from(first)
+        text = f"entries {first} to {last}" if first < last else f"entry {last}"
+        if not all(0 < each < _NEVER_MS for each in times):
+            return text
+        return f"{text} ({' to '.join(map(utc_time, times))})"
+
+    def _time_until(self, index: int) -> int:
+        """Return the time in ms of the entry `index` or of the last one before it that has a time, else 0."""
+        if index > self.last:
+            return 0
+        with suppress(DamagedEntry):
+            for each in range(index, max(self.first_entry - 1, index - _LOOK_BACK), -1):
+                for entry in self.entries(each, each):
+                    if entry.kind is BATCH:
+                        return entry_codec.decode(entry.data)[0]
+        return next((each.stamp_ms for each in self.manifests if each.index == index), 0)
+
+    def _index_at_time(self, time_ms: int) -> int:
         """Return the entry whose state was current at a time, or -1 if it is unknown. Raises Refused."""
         index = self.last_index_until(time_ms)
         if index >= self.first_entry:
@@ -153,7 +232,8 @@ class DataSource(ABC):
         if written_ms < time_ms and self._time_from(index + 1) == _NEVER_MS:
             raise Refused(
                 f"--at {utc_time(time_ms)} is after the last write in {self.path}, at "
-                f"{utc_time(written_ms)}: omit --at to get the newest data"
+                f"{utc_time(written_ms)}: omit --at to get the newest data, or choose among "
+                f"{self._range(*self.reach)}"
             )
         return index if written_ms <= time_ms else -1
 

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from ironkv.admin.client.connection import encode
 from ironkv.cli import arguments, output
-from ironkv.cli.arguments import UnixMs, WithinEntry
+from ironkv.cli.arguments import WithinEntry
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.csv_cells import write_rows
@@ -184,10 +184,7 @@ def _as_bytes(argument: str) -> bytes:
 
 def _log(node: DataSource, options: argparse.Namespace) -> None:
     """Print the entries that the options select, with one line or record for each command."""
-    first = options.first
-    if isinstance(first, UnixMs):
-        first = node.last_index_until(first - 1) + 1
-    last = node.last_index_until(options.last) if isinstance(options.last, UnixMs) else options.last
+    first, last = node.chosen_range(options.first, None if options.last == NO_LIMIT else options.last)
     if options.certain:
         last = min(last, node.committed)
     if options.tail and not _is_filtered(options):

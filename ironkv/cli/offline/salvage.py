@@ -132,6 +132,10 @@ class SalvagedNode(OfflineNode):
                     last = entry.index
         return min(last, self._stored_last)
 
+    @property
+    def last_listed(self) -> int:
+        return min(self._stored_last, self.journal.last_index)
+
     def intact_entries(self, first: int, last: int) -> Iterator[Entry]:
         """Yield all intact entries, even those after a damaged one, so that an operator can redo them."""
         index = max(first, self.journal.first_index)

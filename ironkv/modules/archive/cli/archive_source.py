@@ -105,6 +105,9 @@ class ArchiveSource(DataSource):
         return index
 
     def chosen_index(self, at: int | None, *, certain: bool) -> int:
+        return self._catalog.plan()[1] if at is None else super().chosen_index(at, certain=certain)
+
+    def index_at(self, at: int) -> int:
         _, last = self._catalog.plan(*limit_at(at))  # this refuses a point that the archive does not have
         return self.last_index_until(at) if isinstance(at, arguments.UnixMs) else last
 

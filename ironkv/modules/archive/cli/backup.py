@@ -40,6 +40,7 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.slot_ranges import format_slots
 from ironkv.storage.flush import sync_directory
 from ironkv.storage.snapshots.store import Manifest
+from ironkv.system.user_input import files_in
 
 ATTEMPTS: Final = 5
 """Maximum number of times that the snapshots are taken while slots move."""
@@ -332,7 +333,7 @@ def _verify(options: argparse.Namespace) -> int:
     Raises Refused, FatalError, OSError.
     """
     keys = backups.identities(options)
-    in_folder = [] if options.file is None else sorted(options.file.glob(f"*{backups.SUFFIX}"))
+    in_folder = [] if options.file is None else files_in(options.file, f"*{backups.SUFFIX}")
     with output.progress(options.quiet) as report:
         files = [_read(path, keys, report) for path in in_folder or [options.file]]
     if in_folder:

@@ -18,6 +18,7 @@ from ironkv.modules.archive.store import backup_file, encryption
 from ironkv.modules.archive.store.catalog import DESCRIPTION
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.snapshots.store import Manifest
+from ironkv.system.user_input import files_in
 
 
 def open_backup(
@@ -49,7 +50,7 @@ def refuse_folder(path: Path) -> None:
     """Raise Refused if a directory is an archive, or holds backups, such as those of a sharded cluster."""
     if (path / DESCRIPTION).exists():
         raise Refused(f"{path} is an archive: give its URL, {path.resolve().as_uri()}", exit_status.NO_INPUT)
-    files = sorted(path.glob(f"*{backups.SUFFIX}"))
+    files = files_in(path, f"*{backups.SUFFIX}")
     if files and not any([*path.glob("identity*"), *path.glob("*.manifest")]):
         raise Refused(
             f"{path} is a folder of backups: name one file, such as {files[0]}. Only `ironkv restore` and "

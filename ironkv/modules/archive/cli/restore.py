@@ -21,6 +21,7 @@ from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline import reset_time
 from ironkv.cli.offline.create import must_be_empty
 from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.offline.data_source import note_understood
 from ironkv.cli.output import Report, as_json, counted, line
 from ironkv.modules.archive.cli import backups, restore_shards
 from ironkv.modules.archive.cli.restore_steps import (
@@ -146,6 +147,8 @@ def run(options: argparse.Namespace) -> int:
         shard = _plan(options, _read_log(options, limit, stack))
         report = stack.enter_context(output.progress(options.quiet))
         (written,) = write_shards([shard], report)
+    if options.at is not None:
+        note_understood("--at", options.at, written.manifest.index, written.manifest.stamp_ms)
     _print(options, shard, written)
     return 0
 

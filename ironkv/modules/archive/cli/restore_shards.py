@@ -59,6 +59,7 @@ from ironkv.state.commands.cluster.raft import NAME
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.slot_ranges import format_ranges, format_slots, ranges_of
+from ironkv.system.user_input import files_in
 
 Addresses: TypeAlias = dict[str, tuple[str, int, int]]
 """Host, client port and cluster port by SHARD/ID."""
@@ -204,7 +205,7 @@ def _by_shard(into: Mapping[str, Path]) -> dict[str, dict[str, Path]]:
 
 def _contents(folder: Path) -> list[Path]:
     """Return the backup files and data directories in a folder."""
-    found = sorted(folder.iterdir())
+    found = files_in(folder)
     return [each for each in found if each.suffix == backups.SUFFIX or (each / "identity").is_file()]
 
 
@@ -235,9 +236,10 @@ def _of_archives(history: History, at_ms: int) -> list[ShardLog]:
     catalogs = [history.catalog, *(each.catalog for folders in by_name.values() for each in folders)]
     end_ms = max(catalog.end.time_ms if catalog.end else 0 for catalog in catalogs)
     if end_ms < at_ms < UNLIMITED and end_ms:
+        begin_ms = min(catalog.ranges[0].begin.time_ms for catalog in catalogs if catalog.ranges)
         raise OutOfReach(
-            f"--at is after the archive, which ends at {shown_time(end_ms)}: omit --at to restore the newest "
-            "data"
+            f"--at is after the archive, which ends at {shown_time(end_ms)} and begins at "
+            f"{shown_time(begin_ms)}: omit --at to restore the newest data"
         )
     return [_of_archive(archive, catalog, at_ms) for archive, catalog in chosen]
 

@@ -46,6 +46,7 @@ from ironkv.state.tables.users import DEFAULT_NAME, Users
 from ironkv.storage.origins import Ancestry, shown_id
 from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore
 from ironkv.system.cgroups import replay_cache_bytes
+from ironkv.system.units import as_unix_seconds
 
 OpenBackup: TypeAlias = Callable[[], AbstractContextManager[Reader]]
 MakeState: TypeAlias = Callable[[Report], tuple[StateMachine, int]]
@@ -158,18 +159,23 @@ def with_journal(
         )
     _check_same_log(header, node)
     node.must_be_complete()
+    begin = Point(manifest.index, manifest.term, manifest.stamp_ms)
     if limit.entry < manifest.index or limit.time_ms < manifest.stamp_ms:
         raise Refused(
-            f"--at is before the backup, which was taken at log entry {manifest.index}: use an older backup"
+            f"--at is before the backup, which was taken at log {begin}, and the journal ends with entry "
+            f"{journal.last_index}: use an older backup"
         )
-    end = Point(manifest.index, manifest.term, manifest.stamp_ms)
+    end = begin
     for entry in _until(node.entries(manifest.index + 1, limit.entry), limit):
         end = end_of(end, [entry])
     if limit != NEWEST and end.entry == journal.last_index < limit.entry and end.time_ms < limit.time_ms:
         # As with an archive, a node that has stopped early cannot be told from an idle cluster.
+        advice = as_unix_seconds(limit.entry) or (
+            "use the directory of a node that has later entries, or omit --at to restore up to that entry"
+        )
         raise Refused(
-            f"--at is after the journal of {node.path}, which ends with {end}: use the directory of a node "
-            "that has later entries, or omit --at to restore up to that entry"
+            f"--at is after the journal of {node.path}, which ends with {end} and continues the backup from "
+            f"{begin}: {advice}"
         )
     # Without an index, the entry after the end must be committed, too. It shows that no write is left out.
     is_confirmed = min(limit.entry, end.entry + 1) <= journal.commit

@@ -49,6 +49,7 @@ from ironkv.storage.snapshots.store import (
     loading,
     open_record,
 )
+from ironkv.system import transit
 
 if TYPE_CHECKING:
     from _typeshed import SupportsRead, SupportsWrite
@@ -120,7 +121,10 @@ class Reader:
         if match := re.match(rb"IRONKV BACKUP (\d+)", first_line):
             check_format(name, int(match[1]), 1)
         if first_line != MAGIC:
-            raise FatalError(f"{name} is not an IronKV backup: name a file that `ironkv backup` has written")
+            cause = transit.change_in_transit(first_line + stream.read(transit.HEAD_BYTES))
+            raise FatalError(
+                f"{name} is not an IronKV backup: {cause or 'name a file that `ironkv backup` has written'}"
+            )
         self.offset = len(MAGIC)
         """Number of bytes that have been read."""
         self.header = self._header(self._frame())

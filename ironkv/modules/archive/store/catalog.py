@@ -30,6 +30,7 @@ from typing import Final, NamedTuple
 from ironkv.config.archive_url import SHARDS
 from ironkv.errors import FatalError
 from ironkv.storage.skips import Skip
+from ironkv.system.units import as_unix_seconds
 
 DESCRIPTION: Final = "archive.json"
 HISTORIES: Final = "histories/"
@@ -348,8 +349,8 @@ class Catalog:
         one = next((each for each in reversed(self.ranges) if is_reached(each.begin)), None)
         if one is None:
             raise OutOfReach(
-                f"--at is before the archive, which begins with {self.ranges[0].begin}: choose a later "
-                "entry or time"
+                f"--at is before the archive, which begins with {self.ranges[0].begin} and ends with "
+                f"{self.ranges[-1].end}: choose a later entry or time"
             )
         if index > one.end.entry and time_ms > one.end.time_ms:
             if loss := self._loss_after(one):
@@ -364,8 +365,9 @@ class Catalog:
                     "entry or time outside of the gap"
                 )
             if min(index, time_ms) < UNLIMITED:  # writes may have followed that were never uploaded
+                advice = as_unix_seconds(index) or "omit --at to restore the newest data"
                 raise OutOfReach(
-                    f"--at is after the archive, which ends with {one.end}: omit --at to restore the newest "
-                    "data"
+                    f"--at is after the archive, which ends with {one.end} and begins with "
+                    f"{self.ranges[0].begin}: {advice}"
                 )
         return [each for each in one.snapshots if is_reached(each.point)][-1], min(index, one.end.entry)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -26,12 +27,29 @@ from ironkv.state.rdb import append_only, file
 from ironkv.state.rdb.formats.corrupt import Corrupt, Truncated
 from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.tables import feature_level
+from ironkv.system import transit
 from ironkv.system.cgroups import replay_cache_bytes
+from ironkv.system.user_input import files_in, read_utf8
 
 _HEAD_BYTES: Final = 4096
 _PREAMBLES: Final = (b"aof-base\xc0\x01", b"aof-preamble\xc0\x01")
 """Fields at the beginning of RDB files that are part of an append-only file."""
 _REPORT_BYTES: Final = 1 << 20
+
+
+@contextmanager
+def naming_change(path: Path | None) -> Iterator[None]:
+    """Add the cause to a Corrupt error of the block, if the file was compressed or converted in transit."""
+    try:
+        yield
+    except Corrupt as error:
+        if path is None or not path.is_file():
+            raise
+        with path.open("rb") as stream:
+            cause = transit.change_in_transit(stream.read(transit.HEAD_BYTES))
+        if not cause or cause in str(error):
+            raise
+        raise type(error)(f"{str(error).rstrip('.')}; {cause}") from None
 
 
 def is_append_only(path: Path) -> bool:
@@ -41,7 +59,7 @@ def is_append_only(path: Path) -> bool:
     with path.open("rb") as stream:
         head = stream.read(_HEAD_BYTES)
     found = head.startswith((b"*", b"#TS:")) or any(each in head for each in _PREAMBLES)
-    if found and any(path.parent.glob("*.manifest")):
+    if found and files_in(path.parent, "*.manifest"):
         raise Corrupt(
             f"{path} is only one part of a multi-part append-only file: import its directory, "
             f"{path.parent.absolute()}"
@@ -75,7 +93,7 @@ class AppendOnlyReading(file.RdbExtras):
         self._report = report
         for each in paths:
             try:
-                with each.open("rb") as stream:
+                with naming_change(each), each.open("rb") as stream:
                     self._apply_part(stream, each.stat().st_size, is_last=each == paths[-1])
             except Corrupt as error:
                 raise type(error)(f"{each.name} {error}") from None
@@ -178,13 +196,13 @@ def _parts(path: Path) -> list[Path]:
     """Return the files of an append-only directory in order, or the file itself. Raises Corrupt, OSError."""
     if not path.is_dir():
         return [path]
-    manifests = list(path.glob("*.manifest"))
+    manifests = files_in(path, "*.manifest")
     if len(manifests) != 1:
         raise Corrupt(
             f"{path} must contain one manifest (*.manifest), not {len(manifests)}: name the appendonlydir "
             "of one Redis server"
         )
     try:
-        return [path / name for name in append_only.parts(manifests[0].read_text())]
+        return [path / name for name in append_only.parts(read_utf8(manifests[0]).decode())]
     except UnicodeDecodeError as error:
         raise Corrupt(f"{manifests[0]}: {error}") from None

@@ -142,9 +142,6 @@ class ArchiveReading(BackupReading):
         self.drops_writes = any(result.outcome is Outcome.DROPPED for result in undone.results.values())
         """Whether a write that has followed the mistake has no effect without the mistake."""
         keyspace = undone.machine.keyspace
-        if options.at is not None:  # a time without a zone may not be the time that the user has meant
-            place = f"{index}:{options.at.position}" if undone.is_partial else index
-            note(f"the data is that of entry {place}, written at {utc_time(keyspace.stamp_ms)}")
         self.origin = f"that {url} has for {utc_time(keyspace.stamp_ms)}"
         self.aux = {name.encode(): text.encode() for name, text in marks_of_undo(source, undone).items()}
         self._take(keyspace)

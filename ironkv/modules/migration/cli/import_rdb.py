@@ -38,7 +38,7 @@ from ironkv.modules.archive.cli.backup_source import BackupSource, refuse_folder
 from ironkv.modules.feeds.client import list_feeds
 from ironkv.modules.json.state.large_documents import LargeDocuments
 from ironkv.modules.migration.cli import backup_import, index_copy
-from ironkv.modules.migration.cli.append_only import AppendOnlyReading, is_append_only
+from ironkv.modules.migration.cli.append_only import AppendOnlyReading, is_append_only, naming_change
 from ironkv.modules.migration.cli.backup_import import MAGICS, ArchiveReading, BackupReading, FileReading
 from ironkv.modules.migration.cli.evictions import EvictionWatch
 from ironkv.modules.migration.cli.import_target import BATCH_KEYS, Import, check_is_node, client_for_import
@@ -166,7 +166,7 @@ def _opened(options: argparse.Namespace, skipped: Skipped, report: Report) -> It
     if path is not None and not path.is_fifo() and is_append_only(path):
         yield AppendOnlyReading(path, on_unsupported, report)
         return
-    with reading(path) as stream:
+    with naming_change(path), reading(path) as stream:
         if isinstance(stream, io.BufferedReader) and stream.peek().startswith(MAGICS):
             if options.into:
                 raise WrongUsage("--into needs a file of Redis: use `ironkv restore` for a backup")
