@@ -19,7 +19,7 @@ PROBES: Final = frozenset({"/livez", "/readyz", "/leader"})
 """Probes, open to supervisors and load balancers. They reveal almost nothing."""
 METRICS: Final = "/metrics"
 """Open too, as in etcd, because Prometheus would otherwise hold a token that runs every command."""
-TABS: Final = ("/", "/keys", "/indexes", "/commands", "/cluster", "/shell")
+TABS: Final = ("/", "/queues", "/keys", "/indexes", "/commands", "/cluster", "/shell")
 """Addresses of the console's tabs. All of them serve the same static page."""
 PAGE: Final = ("/console/",)
 """Prefix of the console's static files, which hold no data. The page fetches the data with the token."""

@@ -25,6 +25,7 @@ pytestmark = pytest.mark.system
 
 TABS = {
     "/": "Overview",
+    "/queues": "Queues",
     "/keys": "Keys",
     "/indexes": "Indexes",
     "/commands": "Commands",

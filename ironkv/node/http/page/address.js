@@ -2,7 +2,7 @@
 
 import { decode, encode, hex } from "/console/bytes.js";
 
-export const TABS = { "/": "overview", "/keys": "keys", "/indexes": "indexes", "/commands": "commands", "/cluster": "cluster", "/shell": "shell" };
+export const TABS = { "/": "overview", "/queues": "queues", "/keys": "keys", "/indexes": "indexes", "/commands": "commands", "/cluster": "cluster", "/shell": "shell" };
 
 const quote = (bytes) => bytes.replace(/[^\w.:~*-]/g, (byte) => `%${hex(byte).toUpperCase()}`);
 const unquote = (text) => text.replace(/%([0-9a-f]{2})/gi, (_, code) => String.fromCharCode(parseInt(code, 16)));

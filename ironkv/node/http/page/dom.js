@@ -20,11 +20,14 @@ export function make(tag, attributes = {}, ...children) {
   return element;
 }
 
-export function icon(name) {
-  const image = document.createElementNS(SVG, "svg");
-  image.appendChild(document.createElementNS(SVG, "use")).setAttribute("href", `/console/icons.svg#${name}`);
-  return image;
+export function svg(tag, attributes, ...children) {
+  const element = document.createElementNS(SVG, tag);
+  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
+  element.append(...children);
+  return element;
 }
+
+export const icon = (name) => svg("svg", {}, svg("use", { href: `/console/icons.svg#${name}` }));
 
 export const iconButton = (name, label, onclick, more = {}) =>
   make("button", { type: "button", class: "icon", title: label, "aria-label": label, onclick, ...more }, icon(name));

@@ -10,6 +10,13 @@ const FORMATS = [
   (job) => [job.wrapped ?? job.class, job.jid],
 ];
 
+const ENDS = { left: "head", right: "tail" };
+let queues = [];
+
+export function learnQueues(mine) {
+  queues = mine.queues?.rows ?? [];
+}
+
 function nameAndId(bytes) {
   if (!bytes.startsWith("{")) return null;
   try {
@@ -27,6 +34,7 @@ export function jobLabel(bytes) {
 }
 
 // Return the end of a list from which workers take the next job: "head", "tail", or null if that is not known.
-export function nextEndOf(elements) {
-  return elements.some(nameAndId) ? "tail" : null;
+export function nextEndOf(db, key, elements) {
+  if (elements.some(nameAndId)) return "tail";
+  return ENDS[queues.find((queue) => queue.db === db && atob(queue.key) === key)?.next_end] ?? null;
 }

@@ -74,7 +74,7 @@ export class ValuePane {
         exact: exactNames(this.filter),
       });
       if (!isCurrent()) return;
-      if (value.type === "list") this.nextEnd ??= nextEndOf(value.page.rows.map(([cell]) => cellOf(cell).bytes));
+      if (value.type === "list") this.nextEnd ??= nextEndOf(this.db, this.key, value.page.rows.map(([cell]) => cellOf(cell).bytes));
       if (value.type === "list" && this.nextEnd === "tail" && this.reverse === null) {
         this.reverse = true;
         return this.load([""]);

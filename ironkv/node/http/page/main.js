@@ -10,8 +10,10 @@ import { byId, make, update } from "/console/dom.js";
 import { level, watchFindings } from "/console/findings.js";
 import { clock } from "/console/format.js";
 import * as indexes from "/console/indexes.js";
+import { learnQueues } from "/console/jobs.js";
 import * as keys from "/console/keys.js";
 import * as overview from "/console/overview.js";
+import * as queues from "/console/queues.js";
 import { learnShards } from "/console/shards.js";
 import * as shell from "/console/shell.js";
 
@@ -20,7 +22,7 @@ const COLOURS = 5;
 const DEFAULT_NAME = "ironkv";
 // A tab has `draw(state)`, which runs each second while it is open. It may have `enter(state, returned)`
 // for a new address; `returned` is true if another tab was open before.
-const tabs = { overview, keys, indexes, commands, cluster, shell };
+const tabs = { overview, queues, keys, indexes, commands, cluster, shell };
 let state = null;
 let silentSince = null;
 
@@ -104,6 +106,7 @@ function accept(answer) {
   state = { nodes: nodesOf(answer), mine: answer.node, leader: answer.node.raft.leader, mayChange: answer.may_change, types: answer.types };
   record(state);
   learnShards(state.mine);
+  learnQueues(state.mine);
   silentSince = null;
   banner();
   showPage(true);
