@@ -1,0 +1,22 @@
+"""Planted bugs that the tests of the console's edits in a moving list must catch (`tools/mutate`)."""
+
+from tests.mutation.plant import Plant
+
+TESTS = ("tests/node/http/test_list_edits.py",)
+
+PLANTS = (
+    Plant(
+        "moving list: the console removes the twin of a job that a worker has taken",
+        "node/http/key_editor.py",
+        "elseif is_unique then",
+        "else",
+        TESTS,
+    ),
+    Plant(
+        "moving list: the console guesses between two equal jobs",
+        "node/http/key_editor.py",
+        "if each ~= value then return false end",
+        "",
+        TESTS,
+    ),
+)
