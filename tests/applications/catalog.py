@@ -69,12 +69,19 @@ def advice_for(subject: str) -> str:
     return "".join(re.findall(rf"^### {subject}\b.*?(?=^##|\Z)", text, re.MULTILINE | re.DOTALL))
 
 
-def settings_for(subject: str) -> str:
-    """Return all code in the sections of `advice_for`, as one program."""
+def _code_for(subject: str) -> str:
     return "".join(re.findall(r"^```\w+\n(.*?)^```", advice_for(subject), re.MULTILINE | re.DOTALL))
 
 
-CELERY_IN_THE_WEB: Final = settings_for("Celery") + settings_for("Web processes of Celery")
+def settings_for(subject: str) -> str:
+    """Return all code in the sections of `advice_for`, as one program, without the part for web processes.
+
+    A workload's workers share their environment, and so the variable WEB_PROCESS, with its producer.
+    """
+    return _code_for(subject).removeprefix("import os\n").partition('if "WEB_PROCESS"')[0]
+
+
+CELERY_IN_THE_WEB: Final = _code_for("Celery")
 """Settings of Celery that also suit a process with the variable WEB_PROCESS."""
 
 _IOREDIS, _NODE_REDIS, _COMMON = code_of("nodejs.md", "The file")
