@@ -29,6 +29,7 @@ from bench import (
     overload,
     pauses,
     proxy_connections,
+    queue_watch,
     read_modes,
     regression,
     restart,
@@ -44,7 +45,7 @@ from ironkv.storage.disk_space import filesystem
 SECTIONS = (
     "regression", "headline", "reads", "workloads", "ways", "durable", "jobs", "rates", "proxy", "memory",
     "pauses", "commands", "sizes", "cost", "failover", "join", "replay", "connections", "json", "documents",
-    "search", "limits", "busy", "faults",
+    "search", "limits", "busy", "queues", "faults",
 )  # fmt: skip
 NOT_IN_ALL = frozenset({"jobs", "faults"})
 """Sections that need the packages of the tests, and so are not a part of `all`."""
@@ -101,6 +102,10 @@ def _measure(
             pairs = regression.QUICK_PAIRS if quick else regression.PAIRS
             report.regression = regression.measure(
                 parent, options.against, pairs, options.plant, is_wanted, log
+            )
+        case "queues":
+            report.queues = queue_watch.measure(
+                parent, 100_000 if quick else 1_000_000, 10 if quick else 60, log
             )
         case "headline":
             report.headline = headline.measure(parent, report.rounds, 4_000 if quick else 60_000, log)

@@ -80,6 +80,7 @@ class Report:
     connections: list[Crowd] = field(default_factory=list)
     json: list[tuple[Goal, float]] = field(default_factory=list)
     documents: list[json_documents.SizeCosts] = field(default_factory=list)
+    queues: list[tuple[Goal, float]] = field(default_factory=list)
     search: SearchFigures | None = None
     limits: Limits | None = None
     busy: dict[str, busy.Outcome] = field(default_factory=dict)
@@ -102,7 +103,7 @@ class Report:
         if self.replay is not None:
             named = REPLAYED.name.format(self.replay.writes)
             found.append((replace(REPLAYED, name=named), self.replay.one_node_s))
-        found += self.json
+        found += self.json + self.queues
         if self.search is not None:
             found += self.search.figures
         if self.limits is not None:

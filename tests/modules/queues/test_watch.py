@@ -1,9 +1,13 @@
 """The table of queues on virtual nodes: ages, states, failovers, shards, and keys that are no queues."""
 
+import random
+
 import pytest
 
 from ironkv.modules.queues.node import watch
 from ironkv.modules.queues.state import search
+from ironkv.modules.queues.state.tracking import track
+from ironkv.modules.queues.state.view import View
 from ironkv.state.slots import slot_of
 from tests.modules.queues.watching import MINUTE, SECOND, declare_celery, fields, table, warnings
 from tests.modules.shards.node.conftest import first, second, shards
@@ -234,10 +238,66 @@ def test_the_search_of_a_large_slot_misses_no_queue_while_keys_are_deleted(singl
     for number in range(100):
         client.ask(f"SET {{bull}}:job{number} a", f"HSET {{bull}}:q{number}:meta opts.maxLenEvents 1")
     found = set()
-    for place in filter(None, search.search(single.leader().keyspace)):
+    for place in filter(None, search.QueueSearch(single.leader().keyspace).steps()):
         client.ask(f"DEL {{bull}}:job{len(found)}")
         found.add(place.name)
     assert len(found) == 100
+
+
+def test_a_later_search_finds_new_queues_without_looking_at_all_old_keys(single, client, monkeypatch):
+    monkeypatch.setattr(search, "REVISITED_KEYS", 1)
+    searches = search.QueueSearch(single.leader().keyspace)
+
+    def names():
+        return {place.name for place in searches.steps() if place}
+
+    client.ask(*(f"SET {{t}}:{number} a" for number in range(9)), "XADD {s} * a b", "SET {t}:last a")
+    assert names() == set()
+    client.ask(
+        "HSET {t}:a:meta opts.maxLenEvents 1", "DEL {t}:last", "SET {t}:last a", "XGROUP CREATE {s} g 0"
+    )
+    found = [names() for _ in range(13)]
+    assert all(b"a" in each for each in found)
+    assert (b"{s}" in found[0], b"{s}" in found[-1]) == (False, True)
+
+
+WRITES = (
+    "SET {} 1", "SADD {} q rq:queue:q w q::q", "ZADD {} 1 1 9e99 w", "RPUSH {} 1 0:0", "XADD {} * a b",
+    "HSET {} opts.maxLenEvents 1 1 x w x state busy info 1", "HSETEX {} PX 3000 FIELDS 1 opts.maxLenEvents 1",
+    "JSON.SET {} $ 1", "BF.ADD {} a", "PEXPIRE {} 2000", "DEL {}",
+)  # fmt: skip
+ANCHORS = (
+    "SADD _kombu.binding.q q::q", "SADD rq:queues rq:queue:q", "ZADD d:__heartbeats__ 9e99 w", "RPUSH d:q 1",
+    "HSET b:q:meta opts.maxLenEvents 1", "RPUSH b:q:wait 1", "SADD queues q", "SADD processes w",
+    "RPUSH q 1", "RPUSH rq:queue:q 1", "SADD rq:workers:q w",
+)  # fmt: skip
+KEYS = """
+    _kombu.binding.q q q:3 unacked unacked_index rq:queues rq:queue:q rq:job:1 rq:wip:q rq:failed:q w w:work
+    rq:workers:q d:__heartbeats__ d:q d:q.msgs d:q.XQ d:q.DQ.msgs b:q:meta b:q:wait b:q:prioritized b:q:1
+    b:q:active queues queue:q processes paused
+"""
+
+
+def test_no_type_or_content_of_a_librarys_keys_causes_an_exception(single, client):
+    chance = random.Random(1)
+    keyspace = single.leader().keyspace
+    places = set()
+    for _ in range(300):
+        for key in chance.sample(KEYS.split(), 8):
+            client.ask(f"DEL {key}", *(each.format(key) for each in chance.sample(WRITES, 3)))
+        for anchor in chance.sample(ANCHORS, 3):
+            client.ask(f"DEL {anchor.split()[1]}", anchor)
+        single.advance(300)
+        places.update(filter(None, search.QueueSearch(keyspace).steps()))
+        view = View(keyspace.database(0), keyspace.stamp_ms, None)
+        for place in places:
+            track(view, place, None)
+    assert {place.kind for place in places} == {"Celery", "RQ", "Dramatiq", "BullMQ", "Sidekiq"}
+
+
+@pytest.mark.parametrize("command", ["BLMOVE a b UP LEFT 0", "BLMPOP 0 1 a MIN", "BZMPOP 0 1 a LEFT"])
+def test_a_pop_with_a_wrong_end_does_not_block(client, command):
+    assert client.ask(command)[0].startswith("-ERR")
 
 
 def test_a_queue_moves_with_its_slot_and_one_that_spans_shards_is_left_out(shards, first, second):

@@ -29,6 +29,8 @@ class QueueReports(Feature):
 
     @reports("queues")
     def _table(self) -> Fields:
+        yield "queue_cpu_usec", int(self._watch.cpu_s * 1e6)
+        yield "queue_step_max_usec", int(self._watch.step_max_s * 1e6)
         if (sampled := self._watch.current) is not None:
             rows = [each.row for each in sampled.queues]
             table = QueueTable(sampled.sampled_ms, sampled.is_complete, rows)

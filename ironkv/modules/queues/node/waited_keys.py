@@ -55,12 +55,13 @@ class WaitedKeys:
             queues = self._blocking.queues.get((index, key))
             if not queues or len(key) > NAME_MAX:
                 continue
-            if key.endswith(b":marker"):  # BullMQ's workers wait there, and not for the list of jobs
-                database = self._blocking.keyspace.database(index)
-                yield from queues_of(database, key.removesuffix(b"marker") + b"meta")
-                continue
+            database = self._blocking.keyspace.database(index)
             waiter = next(iter(queues.values())).waiters[0]
-            if waiter.type_name != b"stream" and not (ONE_OFF.search(key) or _NO_QUEUE.search(key)):
+            if waiter.type_name == b"stream":
+                yield from queues_of(database, key)
+            elif key.endswith(b":marker"):  # BullMQ's workers wait there, and not for the list of jobs
+                yield from queues_of(database, key.removesuffix(b"marker") + b"meta")
+            elif not (ONE_OFF.search(key) or _NO_QUEUE.search(key)):
                 kind = "list" if waiter.type_name == b"list" else "sorted set"
                 place = Place(kind, index, key, detail=_end_of(waiter))
                 since_ms[place] = self._since_ms.get(place, now_ms)

@@ -6,7 +6,8 @@ samples each known queue once. Both are generators, which are resumed for a few 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -15,7 +16,7 @@ import msgspec
 from ironkv.features.blocking.blocking import Blocking
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.modules.queues.node.waited_keys import WaitedKeys
-from ironkv.modules.queues.state.search import search
+from ironkv.modules.queues.state.search import QueueSearch
 from ironkv.modules.queues.state.table import urgency
 from ironkv.modules.queues.state.tracking import TrackedQueue, track
 from ironkv.modules.queues.state.view import QUEUES_MAX, Place, View
@@ -36,10 +37,8 @@ UNUSED_MS: Final = 3_600_000
 """Time after which an empty queue is dropped if neither its library's keys nor a worker have revealed it."""
 WAITED_UNUSED_MS: Final = 86_400_000
 """The same for a queue without a library, which cannot be found again while its workers are dead."""
-WAITED_MAX: Final = 200
-"""Maximum queues without a library."""
-GROUPS_MAX: Final = 1_000
-"""Maximum consumer groups, so that these cannot take the place of the libraries' queues."""
+KIND_MAX: Final = {"stream": 1_000, "list": 200, "sorted set": 200}
+"""Maximum queues of the kinds without a library, so that these cannot crowd out the libraries' queues."""
 _WAITED_KINDS: Final = ("list", "sorted set")
 
 
@@ -97,16 +96,18 @@ class QueueWatch(Feature):
     def __init__(self, server: Server, blocking: Blocking) -> None:
         super().__init__(server)
         self._waited = WaitedKeys(blocking)
+        self._keys = QueueSearch(self.keyspace)
         self._sampled = SampledQueues(0, False, [])
         self._received_ms: float | None = None
         """Monotonic time at which `_sampled` was made or has arrived."""
         self._found: dict[Place, None] = {}
         """Queues that the search has found since the start of the last round."""
         self._has_searched = False
-        self._search = _PacedJob(self._search_steps, SEARCH_MS)
-        self._round = _PacedJob(self._round_steps, ROUND_MS)
+        self._jobs = [_PacedJob(self._round_steps, ROUND_MS), _PacedJob(self._search_steps, SEARCH_MS)]
         self._credit_ns = float(STEP_NS)
-        self._turns = 0
+        self.cpu_s = 0.0
+        self.step_max_s = 0.0
+        """CPU time of all steps so far, and of the longest one."""
         self.group.channel.on(ToldQueues, self._on_message)
         self.group.cron.every(0, self._work)
 
@@ -119,27 +120,29 @@ class QueueWatch(Feature):
 
     def _work(self) -> None:
         if not (self.group.leading and self.group.is_serving):
-            self._search.reset()
-            self._round.reset()
+            for job in self._jobs:
+                job.reset()
             return
         self._credit_ns = min(self._credit_ns + self.group.cron.elapsed_s * 1e9 * CPU_SHARE, STEP_NS)
         if self._credit_ns < STEP_NS:
             return
         began_ns = clock.stopwatch_ns()
         began_cpu_s = clock.cpu_s()
-        # If both jobs have work, the search gets three turns of four, so that it still ends within a minute.
-        self._turns += 1
-        for job in (self._search, self._round) if self._turns % 4 else (self._round, self._search):
+        self._jobs.reverse()  # if both have work, they take turns
+        for job in self._jobs:
             if clock.stopwatch_ns() < began_ns + STEP_NS:
                 job.run_until(began_ns + STEP_NS)
-        self._credit_ns -= (clock.cpu_s() - began_cpu_s) * 1e9
+        used_s = clock.cpu_s() - began_cpu_s
+        self._credit_ns -= used_s * 1e9
+        self.cpu_s += used_s
+        self.step_max_s = max(self.step_max_s, used_s)
 
     def _search_steps(self) -> Iterator[None]:
         groups = 0
-        for place in search(self.keyspace):
+        for place in self._keys.steps():
             if place is not None and len(self._found) < 2 * QUEUES_MAX:
                 groups += place.kind == "stream"
-                if place.kind != "stream" or groups <= GROUPS_MAX:
+                if place.kind != "stream" or groups <= KIND_MAX["stream"]:
                     self._found[place] = None
             yield
         self._has_searched = True
@@ -149,7 +152,7 @@ class QueueWatch(Feature):
         found = self._found
         self._found = {}
         for place in self._waited.search(self.group.leader_time_ms()):
-            if place is not None:
+            if place is not None and len(found) < 3 * QUEUES_MAX:
                 found[place] = None
             yield
         known = {each.place: each for each in self._sampled.queues}
@@ -157,11 +160,13 @@ class QueueWatch(Feature):
         views: dict[int, View] = {}
         taken: set[tuple[int, bytes]] = set()
         """Keys of the queues so far. The libraries come first, so that their lists do not appear twice."""
-        waited = fastest = 0
-        for place in sorted({**known, **found}, key=lambda each: each.kind in _WAITED_KINDS):
+        counts: Counter[str] = Counter()
+        fastest = 0
+        for place in self._in_order({**known, **found}):
             yield
             is_waited = place.kind in _WAITED_KINDS
-            if is_waited and ((place.db, place.name) in taken or waited >= WAITED_MAX):
+            is_known = is_waited and (place.db, place.name) in taken
+            if is_known or counts[place.kind] >= KIND_MAX.get(place.kind, QUEUES_MAX):
                 continue
             if place.db not in views:
                 views[place.db] = View(self.keyspace.database(place.db), 0, self._waited.count)
@@ -175,7 +180,7 @@ class QueueWatch(Feature):
             queue.used_ms = view.now_ms if before is None or is_used else before.used_ms
             if view.now_ms - queue.used_ms > (WAITED_UNUSED_MS if is_waited else UNUSED_MS):
                 continue
-            waited += is_waited
+            counts[place.kind] += 1
             taken.add((place.db, row.key))
             taken.add((place.db, place.prefix + place.name))
             result.queues.append(queue)
@@ -197,6 +202,11 @@ class QueueWatch(Feature):
         message = ToldQueues(pack_fast(result))
         for peer in self.group.reachable():
             self.group.channel.send(peer, message)
+
+    def _in_order(self, places: Collection[Place]) -> Iterator[Place]:
+        """Yield these queues, and then those that the search has found in the meantime."""
+        yield from sorted(places, key=lambda each: each.kind in _WAITED_KINDS)
+        yield from [each for each in self._found if each not in places]
 
     def _on_message(self, peer: str, told: ToldQueues) -> None:
         if peer == self.group.leader():

@@ -2,7 +2,8 @@
 
 To add a library, write two functions and add a line to `LIBRARIES`:
 
-    find     gets a key that contains the library's `marker`, and yields the queues that this key reveals
+    find     gets a key that contains the library's `marker`, and yields the queues that this key reveals.
+             It may also yield None, where the search can pause
     sample   returns the figures of one queue, or None if the queue no longer exists
 
 Any application may own these keys, so both functions must bear any content. They leave out what they are not
@@ -249,7 +250,7 @@ class _SidekiqWork(msgspec.Struct):
     queue: str
 
 
-def _find_sidekiq(view: View, key: bytes) -> Iterator[Place]:
+def _find_sidekiq(view: View, key: bytes) -> Iterator[Place | None]:
     prefix = key.removesuffix(b"queues")
     if prefix and not prefix.endswith(b":"):
         return
@@ -258,6 +259,7 @@ def _find_sidekiq(view: View, key: bytes) -> Iterator[Place]:
         _, jobs = view.next_jobs(b"%bqueue:%b" % (prefix, name), "right")
         if b'"jid":' in jobs[0] if jobs else view.stored(prefix + b"processes", b"set"):
             yield Place("Sidekiq", view.database.index, name, prefix)
+        yield None
 
 
 def _sidekiq_threads(view: View, prefix: bytes) -> tuple[Counter[bytes], Counter[bytes], set[bytes]] | None:
@@ -364,7 +366,7 @@ class QueueLibrary(NamedTuple):
     """One kind of queue."""
 
     sample: Callable[[View, Place], Sample | None]
-    find: Callable[[View, bytes], Iterator[Place]] | None = None
+    find: Callable[[View, bytes], Iterator[Place | None]] | None = None
     marker: bytes = b""
     """Part of the names of the keys for `find`. A line break stands for the end of the name."""
     usual_prefix: bytes = b""

@@ -1,15 +1,19 @@
 """Searches all keys for queues, in steps of less than a millisecond.
 
-Looking at a million keys one by one in Python would take seconds. So the names of a few thousand keys are
-joined, and the result is searched for the libraries' markers. Only a hit is examined further.
+Looking at a million keys one by one in Python would take seconds. So the names of a slot's keys are joined,
+and the result is searched for the libraries' markers. Only a hit is examined further.
+
+Even that takes half a second. But a new key is always the last one of its slot. So in a slot without a hit,
+the next search only looks at the keys behind the one that was the last before.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import suppress
-from itertools import chain, compress, repeat
-from operator import is_
+from functools import partial
+from itertools import compress, islice, takewhile
+from operator import is_not
 from typing import Final
 
 from ironkv.modules.queues.state.libraries import LIBRARIES, find_groups
@@ -20,68 +24,89 @@ from ironkv.state.slots import SLOTS
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.values import Value
 
-STEP_KEYS: Final = 1_024
-STEP_SLOTS: Final = 1_024
+STEP_KEYS: Final = 512
 SLOT_END_KEYS: Final = 50_000
 """Oldest and newest keys of a slot that are searched. Reaching the middle of a larger dict takes too long."""
+REVISITED_KEYS: Final = 20_000
+"""Old keys that each search looks at again, because an old stream may have got its first consumer group."""
 NAME_MAX: Final = 512
-"""Maximum bytes in the name of a queue's key."""
+"""Maximum bytes in the name of a queue or its key."""
 _MARKERS: Final = dict.fromkeys(each.marker for each in LIBRARIES.values() if each.marker)
 
 
-def search(keyspace: Keyspace) -> Iterator[Place | None]:
-    """Yield the queues of libraries and streams, and None between steps. The keys may change at any yield."""
-    for database in keyspace.used():
-        slot = 0
-        while slot < SLOTS and database.size.keys:
-            step = min(max(SLOTS * STEP_KEYS // (2 * database.size.keys), 1), STEP_SLOTS)
-            stop = slot + step
-            slots = [*filter(None, compress(database.values[slot:stop], database.owned[slot:stop]))]
-            if sum(map(len, slots)) <= STEP_KEYS:
-                values = chain.from_iterable(map(dict.values, slots))
-                yield from _examine(database, [*chain.from_iterable(slots)], [*map(type, values)])
-            else:
-                for each in slots:
-                    yield from _search_slot(database, each)
-            slot = stop
+class QueueSearch:
+    """Repeated searches of one keyspace."""
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        self._keyspace = keyspace
+        self._searches = 0
+        self._last_keys: dict[int, dict[int, bytes]] = {}
+        """By database and slot: the newest key, if the slot had no hit.
+
+        It is compared by identity, because a key that was deleted and set again has moved to the end.
+        """
+
+    def steps(self) -> Iterator[Place | None]:
+        """Yield the queues of libraries and streams, and None between steps. Keys may change at any yield."""
+        self._searches += 1
+        for database in self._keyspace.used():
+            before = self._last_keys.get(database.index, {})
+            last_keys = self._last_keys[database.index] = {}
+            period = database.size.keys // REVISITED_KEYS + 1
+            for slot in compress(range(SLOTS), database.values) if database.size.keys else ():
+                values = database.values[slot]
+                if not (values and database.owned[slot]):
+                    continue
+                newest = next(reversed(values))
+                searched = before.pop(slot, None) if (slot + self._searches) % period else None
+                if newest is searched:
+                    yield None
+                elif (yield from _search_slot(database, values, searched)):
+                    continue
+                last_keys[slot] = newest
 
 
-def _search_slot(database: Database, values: dict[bytes, Value]) -> Iterator[Place | None]:
-    """Go from the newest key to the oldest, so that a deletion in between cannot hide a key."""
+def _search_slot(
+    database: Database, values: dict[bytes, Value], searched: bytes | None
+) -> Generator[Place | None, None, bool]:
+    """Search the keys behind `searched`, or all keys, and return whether there was a hit."""
+    if searched is not None:
+        keys = [*islice(takewhile(partial(is_not, searched), reversed(values)), STEP_KEYS)]
+        if len(keys) < STEP_KEYS:
+            return (yield from _examine(database, values, keys))
+    # Go from the newest key to the oldest, so that a deletion between two steps cannot hide a key.
+    has_hit = False
     stop = len(values)
     while stop := min(stop, len(values)):
         if len(values) - stop >= SLOT_END_KEYS:
             stop = min(stop, SLOT_END_KEYS)
         start = max(stop - STEP_KEYS, 0)
-        keys = keys_between(values, start, stop)
-        yield from _examine(database, keys, [*map(type, map(values.get, keys))])
+        has_hit |= yield from _examine(database, values, keys_between(values, start, stop))
         stop = start
+    return has_hit
 
 
-def _examine(database: Database, keys: list[bytes], types: list[type]) -> Iterator[Place | None]:
+def _examine(
+    database: Database, values: dict[bytes, Value], keys: list[bytes]
+) -> Generator[Place | None, None, bool]:
     joined = b"\n".join([*keys, b""])
-    hits: dict[bytes, None] = {}
-    for marker in _MARKERS:
-        at = joined.find(marker)
-        while at >= 0:
-            end = joined.index(b"\n", at)
-            hits[joined[joined.rfind(b"\n", 0, at) + 1 : end]] = None
-            at = joined.find(marker, end)
-    if Stream in types:
-        hits.update(dict.fromkeys(compress(keys, map(is_, types, repeat(Stream)))))
+    hits = [key for marker in _MARKERS if marker in joined for key in keys if marker in key + b"\n"]
+    if Stream in map(type, values.values() if len(keys) == len(values) else map(values.get, keys)):
+        hits += (key for key in keys if type(value := values[key]) is Stream and value.groups)
     yield None
     for key in hits:
         yield from queues_of(database, key)
         yield None
+    return bool(hits)
 
 
-def queues_of(database: Database, key: bytes) -> Iterator[Place]:
-    """Yield the queues that one key reveals."""
+def queues_of(database: Database, key: bytes) -> Iterator[Place | None]:
+    """Yield the queues that one key reveals, and None between steps."""
     if len(key) > NAME_MAX:
         return
     view = View(database, 0, None)
-    with suppress(OnOtherShard):
-        yield from find_groups(view, key)
-        for library in LIBRARIES.values():
-            if library.find is not None and library.marker in key + b"\n":
-                yield from library.find(view, key)
+    finders = [each.find for each in LIBRARIES.values() if each.find and each.marker in key + b"\n"]
+    for find in (find_groups, *finders):
+        with suppress(OnOtherShard):
+            for place in find(view, key):
+                yield place if place and len(place.name) + len(place.detail) <= NAME_MAX else None

@@ -119,5 +119,5 @@ def _name_of(place: Place) -> str:
     """Return a name in printable ASCII. It includes an unusual prefix, which tells applications apart."""
     name = place.name if place.prefix == LIBRARIES[place.kind].usual_prefix else place.prefix + place.name
     if place.kind == "stream":
-        name += b" (%b)" % place.detail[:200]
+        name += b" (%b)" % place.detail
     return quoted(name)[1:-1]
