@@ -77,6 +77,30 @@ tests:
               summary: app1:7379 has used more than 70 % of a CPU core for five minutes
               description: *cpu_remedy
 
+  - name: a stuck queue and a growing backlog each fire their own alert, and not also the general warning
+    interval: 10s
+    input_series:
+      - {series: 'ironkv_findings{job="ironkv", instance="a", level="warning", subject="stuck queue"}', values: "2x40"}
+      - {series: 'ironkv_findings{job="ironkv", instance="b", level="warning", subject="stuck queue"}', values: "2x40"}
+      - {series: 'ironkv_findings{job="ironkv", instance="a", level="warning", subject="filling queue", shard="s2"}', values: "1x40"}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: IronKVClusterWarning, exp_alerts: []}
+      - {eval_time: 2m, alertname: IronKVQueueFilling, exp_alerts: []}
+      - eval_time: 2m
+        alertname: IronKVQueueStuck
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ironkv}
+            exp_annotations:
+              summary: Jobs wait in a queue, and no worker has taken one for five minutes
+              description: "Run `ironkv queues` to see which queue is stuck, and start or restart its workers."
+      - eval_time: 6m
+        alertname: IronKVQueueFilling
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ironkv, shard: s2}
+            exp_annotations:
+              summary: At its present growth, the backlog of jobs reaches maxmemory within four hours
+              description: "Run `ironkv queues` to see which queue grows. Add workers, queue fewer jobs, or raise maxmemory."
+
   - name: only the clusters whose backups have stopped fire, 26 hours after the newest backup that any node knows
     interval: 5m
     input_series:

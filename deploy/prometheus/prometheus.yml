@@ -13,6 +13,10 @@ scrape_configs:
     scheme: https
     tls_config:
       ca_file: ironkv-ca.pem
+    # This login adds the metrics of single queues. The alerts need none, so remove it if there is no such user.
+    basic_auth:
+      username: monitor
+      password_file: ironkv-monitor.secret
     static_configs:
       # The HTTP ports of all nodes. Each certificate must be valid for the host name that is used here.
       - targets: ["node1:8379", "node2:8379", "node3:8379"]

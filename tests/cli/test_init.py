@@ -79,6 +79,7 @@ def test_secrets_stay_where_they_are_needed(capsys: pytest.CaptureFixture[str]) 
     assert files["node1.tar"].count(b"BEGIN PRIVATE KEY") == 1
     assert bundle_of("proxy").keys() == {"cluster.json", "ca.pem"}
     secrets = [content.strip() for name, content in files.items() if name.endswith(".secret")]
+    assert files.pop("prometheus/ironkv-monitor.secret") == files["monitor.secret"]
     copied = b"".join(files[name] for name in files if name == "proxy.tar" or name.startswith("prometheus/"))
     assert not [secret for secret in (*secrets, b"PRIVATE KEY") if secret in copied]
 

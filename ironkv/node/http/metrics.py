@@ -5,6 +5,7 @@ Names follow https://prometheus.io/docs/practices/naming/: base units, and `_tot
 
 from __future__ import annotations
 
+from base64 import b64decode
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
@@ -53,12 +54,26 @@ class MetricsPage:
         self._stats = stats
         self._rendered: dict[str, tuple[bytes, str]] = {}
 
+    def extended(self, more: Stats) -> MetricsPage:
+        """Return a page with further stats, for one request."""
+        return MetricsPage({**self._stats, **more}) if more else self
+
     def in_format(self, accept: str) -> tuple[bytes, str]:
         """Return the result of `render` for a request with this header `Accept`."""
         chosen = f"{OPENMETRICS}; version=1.0.0" if OPENMETRICS in accept else ""
         if chosen not in self._rendered:
             self._rendered[chosen] = render(self._stats, chosen)
         return self._rendered[chosen]
+
+
+def login_of(authorization: str) -> tuple[bytes, bytes] | None:
+    """Return the user and the password in a header `Authorization: Basic …`, or None."""
+    scheme, _, encoded = authorization.partition(" ")
+    try:
+        user, colon, password = b64decode(encoded, validate=True).partition(b":")
+    except ValueError:
+        return None
+    return (user, password) if colon and scheme.lower() == "basic" else None
 
 
 def render(stats: Stats, accept: str = "") -> tuple[bytes, str]:

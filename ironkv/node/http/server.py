@@ -15,7 +15,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from ironkv.node.http import health, metrics
-from ironkv.node.http.auth import auth_middleware
+from ironkv.node.http.auth import auth_middleware, client_address
 from ironkv.node.http.console import Console
 from ironkv.node.http.findings import Findings
 from ironkv.node.http.node_api import Busy
@@ -188,6 +188,10 @@ class HttpServer:
         if self._next_scrape is None:
             self._next_scrape = self._loop.create_task(self._scrape())
         page = await asyncio.shield(self._next_scrape)
+        # A wrong login gets what a stranger gets, so that a changed password silences no alert.
+        if (login := metrics.login_of(request.headers.get("Authorization", ""))) is not None:
+            client = client_address(request)
+            page = page.extended(await self._ask(lambda: self._source.stats_with_names(*login, client)))
         body, content_type = page.in_format(request.headers.get("Accept", ""))
         return web.Response(body=body, headers={"Content-Type": content_type})
 

@@ -36,7 +36,10 @@ def test_every_metric_of_dashboard_and_alerts_exists(watched: Cluster) -> None:
     dashboard = json.loads((DEPLOY / "grafana" / "ironkv.json").read_text())
     expressions = " ".join(target["expr"] for panel in dashboard["panels"] for target in panel["targets"])
     assert named(expressions)
-    assert named(expressions) - told == {"ironkv_shard_in_map"}, "the age of a backup also suits shards"
+    of_single_queues = {name for name in named(METRICS.read_text()) if name.startswith("ironkv_queue_")}
+    assert named(expressions) - told - of_single_queues == {"ironkv_shard_in_map"}, (
+        "a backup's age suits shards"
+    )
     assert "process_cpu_seconds_total" in get(leader, "/metrics").text
     assert named(RULES.read_text()) <= told | named(METRICS.read_text())
 

@@ -25,6 +25,12 @@ spec:
     - port: http
       path: /metrics
       interval: {{ .Values.serviceMonitor.interval }}
+      {{- if hasKey .Values.auth.users "monitor" }}
+      # This login adds the metrics of single queues.
+      basicAuth:
+        username: {name: {{ include "ironkv.fullname" . }}-scraper, key: username}
+        password: {name: {{ include "ironkv.secret" . }}, key: password-monitor}
+      {{- end }}
       {{- if .Values.tls.enabled }}
       scheme: https
       tlsConfig:
@@ -35,4 +41,16 @@ spec:
         {{- end }}
         serverName: {{ include "ironkv.fullname" . }}.{{ .Release.Namespace }}.svc
       {{- end }}
+{{- if hasKey .Values.auth.users "monitor" }}
+---
+# A ServiceMonitor takes even the user's name from a Secret.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ include "ironkv.fullname" . }}-scraper
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "ironkv.labels" . | nindent 4 }}
+stringData: {username: monitor}
+{{- end }}
 {{- end }}

@@ -1,0 +1,36 @@
+"""Planted bugs that the tests of this folder must catch (`tools/mutate`)."""
+
+from tests.mutation.plant import Plant
+
+WATCH = "tests/modules/queues/test_watch.py"
+
+PLANTS = (
+    Plant(
+        "queues: a follower forgets the leader's ages",
+        "modules/queues/node/watch.py",
+        "if peer == self.group.leader():",
+        "if False:",
+        (f"{WATCH}::test_ages_survive_a_failover_and_are_lower_bounds_after_a_restart_of_all_nodes",),
+    ),
+    Plant(
+        "queues: a long queue that moves is stuck",
+        "modules/queues/state/tracking.py",
+        "return all(old in (0, new) for",
+        "return all(True for",
+        (f"{WATCH}::test_queues_that_move_pause_or_have_a_busy_worker_are_not_stuck",),
+    ),
+    Plant(
+        "queues: a key of another shard counts as missing",
+        "modules/queues/state/view.py",
+        "            raise OnOtherShard\n",
+        "            return None\n",
+        (f"{WATCH}::test_a_queue_moves_with_its_slot_and_one_that_spans_shards_is_left_out",),
+    ),
+    Plant(
+        "queues: any password shows the names in the metrics",
+        "node/http/node_adapter.py",
+        "if not accounts.accepts(user, password):",
+        "if False:",
+        ("tests/modules/queues/test_tools.py",),
+    ),
+)

@@ -1,0 +1,16 @@
+# Sidekiq: run as a script, it queues three jobs that never end, and one for later.
+require "sidekiq"
+
+class Hang
+  include Sidekiq::Worker
+  sidekiq_options queue: "mailers"
+
+  def perform
+    sleep
+  end
+end
+
+unless Sidekiq.server?
+  3.times { Hang.perform_async }
+  Hang.perform_in(3600)
+end
