@@ -39,10 +39,13 @@ class Founding(Feature):
 
     def __init__(self, server: Server) -> None:
         super().__init__(server)
-        self.objection: Objection | None = None
-        """Extension point: a further check before an unforced founding."""
+        self._objection: Objection | None = None
         if self.settings.cluster.enabled:
             self.group.cron.every(ANNOUNCE_EVERY_S, self._announce_cluster)
+
+    def check_with(self, objection: Objection) -> None:
+        """Register a further check that precedes an unforced founding."""
+        self._objection = objection
 
     def _announce_cluster(self) -> None:
         """Tell the other nodes that the cluster exists, if this node has no leader and no vote.
@@ -74,7 +77,7 @@ class Founding(Feature):
             raise CommandSyntaxError
         if not self.settings.cluster.enabled:
             raise CommandError("ERR this node is not part of a cluster, and needs no founding")
-        if is_forced or self.objection is None or not self._may_begin(is_forced=False):
+        if is_forced or self._objection is None or not self._may_begin(is_forced=False):
             return self._begin(is_forced=is_forced)
         future = ReplyFuture()
 
@@ -84,7 +87,7 @@ class Founding(Feature):
             except CommandError as error:
                 future.resolve(error)
 
-        self.objection(checked)
+        self._objection(checked)
         return future
 
     def _may_begin(self, *, is_forced: bool) -> bool:

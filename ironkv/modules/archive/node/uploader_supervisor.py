@@ -52,6 +52,13 @@ It is reset once a child has run for longer than the maximum.
 """
 
 
+def child_environment() -> dict[str, str]:
+    """Return the environment of a process that reaches the archive."""
+    # The variables of IronKV hold the node's passwords and secrets, for which the child has no use.
+    environment = {key: value for key, value in os.environ.items() if not key.startswith("IRONKV_")}
+    return environment | {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
+
+
 class _ChildProcess:
     """One uploader process. The constructor raises OSError."""
 
@@ -75,9 +82,6 @@ class _ChildProcess:
             "control": theirs.fileno(), "name": name, "shard": shard,
             "archive": settings.archive, "log": settings.log,
         }  # fmt: skip
-        # The variables of IronKV hold the node's passwords and secrets, for which the child has no use.
-        environment = {key: value for key, value in os.environ.items() if not key.startswith("IRONKV_")}
-        environment["PYTHONPATH"] = os.pathsep.join(map(os.path.abspath, sys.path))
         # The child inherits the mask, and lifts it once it can handle SIGTERM. Otherwise a child that is
         # asked to exit during its imports would die without a last upload.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
@@ -88,7 +92,7 @@ class _ChildProcess:
                 [sys.executable, "-P", "-m", MODULE, msgspec.json.encode(orders).decode()],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
-                env=environment,
+                env=child_environment(),
                 pass_fds=[theirs.fileno()],
                 process_group=0,
             )
