@@ -79,10 +79,23 @@ services:
     volumes: ["node3:/data", "archive:/archive", "./cluster.toml:/etc/ironkv/cluster.toml:ro"]
     ports: ["127.0.0.1:7004:6379", "127.0.0.1:8383:8383"]
 
+  # Empty nodes wait for this command. It runs only once, so nodes that have all lost their volumes wait for a restore.
+  found:
+    <<: *node
+    restart: "no"
+    depends_on: [node1, node2, node3]
+    entrypoint: ["sh", "-ec"]
+    command: ["test -e /data/founded || ironkv members found --host=node1; touch /data/founded"]
+    environment:
+      IRONKV_PASSWORD: ${IRONKV_SERVER_REQUIREPASS:?choose a password for clients}
+    healthcheck: {disable: true}
+    volumes: ["founded:/data"]
+
   proxy:
     <<: *node
     hostname: proxy
-    depends_on: [node1, node2, node3]
+    depends_on:
+      found: {condition: service_completed_successfully}
     entrypoint: ["ironkv", "proxy"]
     command:
       - --bind=0.0.0.0
@@ -139,6 +152,7 @@ volumes:
   node1:
   node2:
   node3:
+  founded:
   archive:
   prometheus:
   grafana:

@@ -238,6 +238,133 @@ data:
     cluster_port = 6380
     http_port = 8379
 ---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: ironkv-found
+  namespace: ironkv
+  labels:
+    app.kubernetes.io/instance: ironkv
+    app.kubernetes.io/name: ironkv
+    app.kubernetes.io/version: 1.0.0-rc.1
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: ironkv-found
+  namespace: ironkv
+  labels:
+    app.kubernetes.io/instance: ironkv
+    app.kubernetes.io/name: ironkv
+    app.kubernetes.io/version: 1.0.0-rc.1
+rules:
+  - apiGroups: [""]
+    resources: [configmaps]
+    verbs: [get, patch]
+    resourceNames:
+      - ironkv-members
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: ironkv-found
+  namespace: ironkv
+  labels:
+    app.kubernetes.io/instance: ironkv
+    app.kubernetes.io/name: ironkv
+    app.kubernetes.io/version: 1.0.0-rc.1
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: ironkv-found}
+subjects: [{kind: ServiceAccount, name: ironkv-found, namespace: ironkv}]
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  # The pod of a job cannot change, so another pod needs another name.
+  name: ironkv-found-fe97b7
+  namespace: ironkv
+  labels:
+    app.kubernetes.io/instance: ironkv
+    app.kubernetes.io/name: ironkv
+    app.kubernetes.io/version: 1.0.0-rc.1
+    ironkv/job: found
+spec:
+  backoffLimit: 10
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/instance: ironkv
+        app.kubernetes.io/name: ironkv-found
+    spec:
+      automountServiceAccountToken: true
+      containers:
+      - command:
+        - sh
+        - -euc
+        - |
+          trap 'exit 1' TERM
+          service=ironkv.ironkv.svc
+          ask() { ironkv "$@" --host="$service"; }
+          founded() { # GET prints whether the ConfigMap of $2 has the annotation, and PATCH sets it
+            python3 -c '
+          import json, os, ssl, sys, urllib.request
+          method, name = sys.argv[1:]
+          account = "/var/run/secrets/kubernetes.io/serviceaccount/"
+          host = os.environ["KUBERNETES_SERVICE_HOST"]
+          server = ("[%s]:" if ":" in host else "%s:") % host + os.environ["KUBERNETES_SERVICE_PORT"]
+          request = urllib.request.Request(
+              f"https://{server}/api/v1/namespaces/ironkv/configmaps/{name}-members",
+              json.dumps({"metadata": {"annotations": {"ironkv/founded": "true"} } }).encode() if method == "PATCH" else None,
+              {"Authorization": "Bearer " + open(account + "token").read(), "Content-Type": "application/merge-patch+json"},
+              method=method,
+          )
+          context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+          context.load_verify_locations(account + "ca.crt")
+          answer = urllib.request.urlopen(request, timeout=30, context=context)
+          print(json.load(answer)["metadata"].get("annotations", {}).get("ironkv/founded", "false"))' "$@"
+          }
+          has_leader() { case $(ask members --json) in *'"role": "leader"'*) ;; *) return 1 ;; esac; }
+          first=ironkv
+          for name in $first ; do
+            is_founded=$(founded GET "$name")
+            if [ "$is_founded" = true ]; then continue; fi
+            service=$name-0.$name-nodes.ironkv.svc
+            until has_leader; do
+              if ask members found; then break; fi
+              sleep 5
+            done
+            founded PATCH "$name"
+          done
+        env:
+        - name: IRONKV_PASSWORD
+          valueFrom:
+            secretKeyRef:
+              key: password
+              name: ironkv
+        image: registry.example/ironkv:1.0.0-rc.1
+        imagePullPolicy: IfNotPresent
+        name: script
+        resources:
+          requests:
+            cpu: 10m
+            memory: 64Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+      enableServiceLinks: false
+      restartPolicy: Never
+      securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: ironkv-found
+---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -452,7 +579,7 @@ metadata:
     app.kubernetes.io/version: 1.0.0-rc.1
   annotations:
     ironkv/volume-size: "20Gi"
-    ironkv/pod-checksum: "2977b540d58f"
+    ironkv/pod-checksum: "6069e46c4cca"
 spec:
   serviceName: ironkv-nodes
   replicas: 3
@@ -562,13 +689,10 @@ spec:
             readOnlyRootFilesystem: true
           volumeMounts:
             - {name: data, mountPath: /data}
-            # The node's record of the members. It is lost with the pod, so the founders also get `join` when the cluster grows.
-            - {name: member-record, mountPath: /data.members}
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/ironkv/nodes, readOnly: true}
             - {name: secret, mountPath: /etc/ironkv/secret, readOnly: true}
       volumes:
-        - {name: member-record, emptyDir: {}}
         - {name: tmp, emptyDir: {}}
         - {name: config, configMap: {name: ironkv-members}}
         - name: secret

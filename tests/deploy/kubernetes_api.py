@@ -11,7 +11,9 @@ from urllib.parse import urlsplit
 
 RESOURCES: Final = {
     "v1": {"secrets": "Secret", "configmaps": "ConfigMap", "services": "Service",
-           "persistentvolumeclaims": "PersistentVolumeClaim", "pods": "Pod"},
+           "persistentvolumeclaims": "PersistentVolumeClaim", "pods": "Pod",
+           "serviceaccounts": "ServiceAccount"},
+    "rbac.authorization.k8s.io/v1": {"roles": "Role", "rolebindings": "RoleBinding"},
     "apps/v1": {"statefulsets": "StatefulSet", "deployments": "Deployment"},
     "batch/v1": {"cronjobs": "CronJob", "jobs": "Job"},
     "networking.k8s.io/v1": {"networkpolicies": "NetworkPolicy"},

@@ -216,20 +216,6 @@ def test_tls_changes_only_with_a_confirmed_downtime(release: Installed, has_tls:
     release.apply(tls=after, allowDowntimeInRevision=3)
 
 
-def test_founders_join_once_the_cluster_exists_and_has_other_nodes(release: Installed) -> None:
-    def joining_pods() -> int:
-        files = release.objects["/api/v1/namespaces/prod/configmaps/ironkv-members"]["data"]
-        return sum("join = " in text for text in files.values())
-
-    for _ in range(2):  # the second time corrects an installation that has never become ready
-        release.apply(replicas=5)
-        assert joining_pods() == 2
-    release.set_ready(0, 1, 2, 3, 4)
-    for _ in range(2):  # the second time is during an outage
-        release.apply(replicas=5)
-        assert joining_pods() == 5
-
-
 def test_confirmation_of_a_removal_does_not_outlast_the_next_growth(release: Installed) -> None:
     release.apply(shrinkTo=3)
     release.refuses("shrinkTo=0", replicas=5, shrinkTo=3)

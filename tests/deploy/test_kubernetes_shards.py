@@ -12,7 +12,7 @@ import pytest
 from ironkv.testing import ShardedCluster
 from tests.deploy.chart import CHART, helm, objects
 from tests.deploy.kubernetes_api import KubernetesApi
-from tests.deploy.test_kubernetes import CUSTOM, EVERYTHING, REQUIRED, of_kind, one, settings_of
+from tests.deploy.test_kubernetes import CUSTOM, EVERYTHING, REQUIRED, job_named, of_kind, one, settings_of
 
 REDIRECT = {"onFollowerWrite": "redirect"}
 NAMES = ["ironkv", "ironkv-shard2", "ironkv-shard3"]
@@ -142,7 +142,7 @@ def test_restored_shards_start_only_after_their_job() -> None:
 
         connected.install(CHART, "ironkv", restoring, namespace="ironkv")
         assert replicas() == [0, 0]
-        job = one([*api.objects.values()], "Job")
+        job = job_named([*api.objects.values()], "restore")
         assert "--into=ironkv-shard2/ironkv-shard2-0=/volumes/2" in script_of(job)
         with pytest.raises(library.HelmError, match="the restore has not succeeded"):
             connected.upgrade(CHART, "ironkv", values, namespace="ironkv")

@@ -415,7 +415,7 @@ def restore_as_a_new_cluster(site: Installation) -> None:
 
 def restore_on_new_machines(site: Installation) -> None:
     """Lose all machines but the application's, which keeps trying to write during the whole restore."""
-    _, *steps, start = (
+    stop, *steps, start = (
         block.replace("shop2", "shop4") for block in blocks_of("backup.md", "Restore a backup")
     )
     application = site.application
@@ -427,6 +427,12 @@ def restore_on_new_machines(site: Installation) -> None:
         site.install_on(node)
     before = application.outcomes()
     application.may_fail = len(before) + 1
+    install = blocks_of("production.md", "Start the cluster")[0].splitlines()[1]
+    site.run(install)  # the empty nodes start, and must wait
+    assert "holds a cluster" in site.attempt("ironkv members found")[1]
+    for tool in ("status", "doctor"):
+        assert "waits for a cluster" in " ".join(site.attempt(f"ironkv {tool}")[1].split())
+    site.run(stop)
     site.run("".join(steps))
     assert application.outcomes() == before
     site.run(start)

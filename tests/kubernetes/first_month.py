@@ -159,7 +159,6 @@ class NewUser(Operator):
         assert "cannot be written" not in shop.kubectl("logs", "shop-0")
 
     def replace_the_volume_of_a_founder(self) -> None:
-        """Since the growth, the founders have `join` in their settings."""
         shop = self.shop
         shop.kubectl("delete", "pvc", "data-shop-0", "--wait=false")
         shop.kubectl("delete", "pod", "shop-0")
@@ -184,6 +183,27 @@ class NewUser(Operator):
             for file in files:
                 content = file.read_bytes()
                 assert not any(secret in content for secret in secrets), f"{file} has a secret"
+
+    def lose_all_volumes(self) -> None:
+        """Check that no write succeeds, even after an upgrade that runs the founding job again."""
+        heir = self.heir
+        heir.helm("install", {}, *WAIT, "--wait-for-jobs")
+        with self._connect_by_url(heir, "heir-url") as client:
+            assert client.call("INCR", "order") == 1
+        heir.kubectl("delete", "pvc", "--selector=app.kubernetes.io/instance=heir", "--wait=false")
+        heir.kubectl("delete", "pod", "heir-0", "heir-1", "heir-2", "--now")
+        heir.helm("upgrade", {"commonLabels.sync": "again"}, "--no-hooks")
+        heir.kubectl(
+            "wait", "job", "--selector=ironkv/job=found,sync=again", "--for=condition=complete", *WAIT[1:]
+        )
+        until(lambda: all(container_of(pod).get("started") for pod in heir.pods()), "the empty pods")
+        until(lambda: ironkv(heir, "doctor").count("waits for a cluster"), "the doctor's advice")
+        with pytest.raises((ErrorReply, OSError)), self._connect_by_url(heir, "heir-url") as client:
+            client.call("INCR", "order")
+        assert ready_replicas(heir) == 0
+        run("helm", "uninstall", "heir", "-n", self.namespace, "--cascade=foreground", *WAIT)
+        heir.kubectl("delete", "pvc", "--selector=app.kubernetes.io/instance=heir")
+        heir.kubectl("delete", "secret", "heir")
 
     def start_a_proxy_without_the_only_founder(self) -> None:
         """Restore into a release that has other passwords than the backup."""
@@ -269,7 +289,8 @@ def main() -> None:
         user = NewUser(s3)
         began = time.monotonic()
         for step in (
-            user.prepare, user.correct_image_and_anti_affinity, user.reinstall_with_backups_as_flux_does,
+            user.prepare, user.lose_all_volumes,
+            user.correct_image_and_anti_affinity, user.reinstall_with_backups_as_flux_does,
             user.connect_with_the_url, user.edit_a_user, user.misspell_a_setting,
             user.upgrade_while_a_pod_is_down,
             user.roll_back_after_growth, user.replace_the_volume_of_a_founder, user.remove_two_nodes,

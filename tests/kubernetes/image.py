@@ -82,6 +82,7 @@ def _write_layer(layer: Path) -> None:
         for name, path in sorted(files.items()):
             if path.is_file():
                 tar.add(path, name, filter=_readable)
+        _add_text(tar, "opt/ironkv/bin/python3", f'#!/bin/sh\nexec {python} "$@"\n')
         for name, target in project["scripts"].items():
             module, function = target.split(":")
             text = f"#!{python}\nfrom {module} import {function}\nraise SystemExit({function}())\n"

@@ -108,11 +108,12 @@ def start_control_plane(work: Path) -> None:
         f"--token-auth-file={tokens}", f"--advertise-address={ADDRESS}",
         "--service-cluster-ip-range=10.96.0.0/24", "--kubelet-preferred-address-types=InternalIP",
         f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}",
-        "--service-account-issuer=https://kubernetes.default.svc",
+        "--service-account-issuer=https://kubernetes.default.svc", "--authorization-mode=RBAC",
     )  # fmt: skip
     wait_for(lambda: get("/api/v1/namespaces/default"), "the API server", START_S, 1.0)
     common = f"--kubeconfig={config}", "--leader-elect=false", "--secure-port=0"
-    _spawn(work, "kube-controller-manager", *common, f"--flex-volume-plugin-dir={work}/plugins")
+    authority = f"--root-ca-file={work}/certificates/apiserver.crt"
+    _spawn(work, "kube-controller-manager", *common, authority, f"--flex-volume-plugin-dir={work}/plugins")
     _spawn(work, "kube-scheduler", *common)
 
 

@@ -217,7 +217,7 @@ class Operator:
         }  # fmt: skip
         namespace = self._object("Namespace", self.namespace)
         namespace["metadata"]["labels"] = {"pod-security.kubernetes.io/enforce": "restricted"}
-        sizes = [1] * 16 + [2] * 2  # the larger ones are for the nodes that join after `enlarge_volumes`
+        sizes = [1] * 22 + [2] * 2  # the larger ones are for the nodes that join after `enlarge_volumes`
         apply(
             namespace,
             self._object("StorageClass", "local", apiVersion="storage.k8s.io/v1", **local),
