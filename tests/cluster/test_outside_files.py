@@ -1,6 +1,6 @@
 """Nodes and proxies keep serving when the files outside of the data directory fail.
 
-docs/production.md lists these files, and what happens to each.
+design/faults-of-a-node.md lists these files, and what happens to each.
 """
 
 from __future__ import annotations

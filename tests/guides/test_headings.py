@@ -24,7 +24,7 @@ WITHOUT_COMMANDS = {
     "Flushed data stays on the disk",
 }
 """Sections that only explain or introduce, or whose tests take their commands from other sections."""
-RULES = {"Access control", "What an undo can change"}
+RULES = {"Changes of users", "What an undo can change"}
 """From these headings on, a page has rules and no procedures."""
 
 @pytest.mark.parametrize("page", ["repair.md", "undo.md", "members.md", "security.md"])
