@@ -101,3 +101,10 @@ def test_archive_tells_what_happened_to_a_job(library: str, tmp_path: Path) -> N
             run_job(shop, [*celery, "worker", "--pool", "solo", "--without-mingle"])
             output = section.run(f"ironkv dump {ARCHIVE} --log | grep", {ARCHIVE: shop.url, "JOBID": job_id})
             assert in_order(output, "LPUSH", '"unacked"', "SUCCESS")
+
+
+def test_page_names_the_alerts_about_queues() -> None:
+    shipped = re.findall(
+        r"alert: (IronKVQueue\w+)", (ROOT / "deploy/prometheus/ironkv-alerts.yml").read_text()
+    )
+    assert re.findall(r"`(IronKV\w+)`", sections_of(PAGE)["Notice a dead worker"]) == shipped
