@@ -138,6 +138,11 @@ def expanded_in(source: str, path: str, base: str | Path = "") -> str:
         raise InputError(f"{source} {error}") from None
 
 
+def is_macos_metadata(path: str | Path) -> bool:
+    """Return whether this is a file `._NAME`, which macOS adds when it copies or packs the file NAME."""
+    return Path(path).name.startswith("._")
+
+
 def files_in(folder: Path, pattern: str = "*") -> list[Path]:
-    """Return the matching files in order, without the `._NAME` that macOS adds when it copies a file."""
-    return sorted(each for each in folder.glob(pattern) if not each.name.startswith("._"))
+    """Return the matching files in order, without the metadata of macOS."""
+    return sorted(each for each in folder.glob(pattern) if not is_macos_metadata(each))

@@ -8,7 +8,7 @@ import pytest
 
 from ironkv.modules.archive.store.catalog import shown_time
 from ironkv.testing import Server
-from tests.modules.archive.helpers import catch_up, restore, state_of, uploader_of
+from tests.modules.archive.helpers import catch_up, ironkv, restore, state_of, uploader_of
 from tests.modules.archive.test_uploader import catalog_of
 
 pytestmark = pytest.mark.system
@@ -29,7 +29,9 @@ def test_restore_explains_the_point(tmp_path):
     for file in [*(tmp_path / "archive").rglob("*")]:
         file.with_name(f"._{file.name}").write_bytes(b"\0\5\26\7\0\2\0\0Mac OS X")
 
-    restored = restore(url, tmp_path / "new", "--at", good.index)
+    restored = ironkv(
+        "restore", url, "--cluster=new", f"--into=n={tmp_path}/new", "--json", "--at", good.index
+    )
     assert restored.json["digest"] == good.digest.hex()
     assert f"entry {good.index}, written at {shown_time(good.stamp_ms)}" in restored.err
     assert "warning" not in restored.err

@@ -147,7 +147,7 @@ def run(options: argparse.Namespace) -> int:
         shard = _plan(options, _read_log(options, limit, stack))
         report = stack.enter_context(output.progress(options.quiet))
         (written,) = write_shards([shard], report)
-    if options.at is not None:
+    if options.at is not None and not options.quiet:
         note_understood("--at", options.at, written.manifest.index, written.manifest.stamp_ms)
     _print(options, shard, written)
     return 0

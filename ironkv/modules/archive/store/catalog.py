@@ -31,6 +31,7 @@ from ironkv.config.archive_url import SHARDS
 from ironkv.errors import FatalError
 from ironkv.storage.skips import Skip
 from ironkv.system.units import as_unix_seconds
+from ironkv.system.user_input import is_macos_metadata
 
 DESCRIPTION: Final = "archive.json"
 HISTORIES: Final = "histories/"
@@ -237,7 +238,8 @@ class Catalog:
                 self.skips.append(skip)
             elif found := _REFUSAL.fullmatch(name):
                 self.refusals.append(Refusal(Point(*map(int, found.groups()))))
-            elif name != DESCRIPTION and size:  # some stores show folders as empty objects
+            # Some stores show folders as empty objects.
+            elif name != DESCRIPTION and size and not is_macos_metadata(name):
                 self.foreign.append(name)
         self.snapshots = sorted(snapshots)
 
