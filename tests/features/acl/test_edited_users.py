@@ -97,7 +97,9 @@ def test_vote_ends_with_its_process(make_cluster: Maker) -> None:
     cluster.nodes["node2"].client().send("SAVE")  # with the adopted users at its start, it sends no vote
     cluster.advance(1_000)
     restart(cluster, "node2", users=APP)
+    applied = cluster.leader().keyspace.applied_index
     restart(cluster, "node3", users=NEW_APP)
+    assert cluster.leader().keyspace.applied_index == applied, "the edit must not hold even for a moment"
     assert valid(cluster, "app", "old", "new") == ["old"]
 
 

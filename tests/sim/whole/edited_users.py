@@ -36,6 +36,7 @@ class UserEdits:
         self._started_with = defaultdict[int, set[str]](set)
         self._first: int | None = None
         """Version of the first users, which the first leader logs by itself."""
+        self._adopted: set[int] = set()
 
     def setting_for(self, computer: Computer) -> str:
         version = self._on_disk[computer.name]
@@ -55,6 +56,7 @@ class UserEdits:
     def check_adopted(self, user: User) -> None:
         """Check the user as some node has it after an entry."""
         version = version_of(user)
+        self._adopted.add(version)
         if self._first is None:
             self._first = version
         if version != self._first and not self._cluster.changing:
@@ -70,6 +72,8 @@ class UserEdits:
             version_of(each.features.authorizer.accounts.of_file[FIRST_USER]) for each in processes if each
         )
         ((version, count),) = versions.most_common(1)
-        if count >= majority(len(voters)):
+        # A single voter does not return to a version that several voters have replaced.
+        may_be_outvoted = len(voters) == 1 and version in self._adopted
+        if count >= majority(len(voters)) and not may_be_outvoted:
             adopted = version_of(leader.process.keyspace.tables.users[FIRST_USER])
             must(adopted == version, f"most voters have the users {version}, but the cluster has {adopted}")
