@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final, NoReturn, TypeAlias
 
 from ironkv import exit_status
 from ironkv.system.redaction import without_secrets
-from ironkv.system.user_input import InputError, expanded, expanded_in, without_line_break
 from ironkv.version import full_version
 
 if TYPE_CHECKING:
@@ -299,14 +298,18 @@ def path(text: str) -> Path:
 
 
 def file_name(text: str) -> str:
-    """Check a path that stays a string, and may be empty."""
+    """Check a path that stays a string, and may be empty. A shell leaves the `~` in `--dir=~/shop`."""
+    from ironkv.system.user_input import InputError, expanded  # `ironkv --help` must not pay for this import
+
     try:
-        return expanded(text)
+        return expanded(text) if text.startswith("~") else text
     except InputError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def password(text: str) -> str:
+    from ironkv.system.user_input import InputError, without_line_break  # late, as above
+
     try:
         return without_line_break(text, "the password")
     except InputError as error:
@@ -367,11 +370,12 @@ class NodeDirectories(argparse.Action):
         nodes: dict[str, Path] = getattr(options, self.dest) or {}
         node, _, directory = str(text).partition("=")
         try:
-            node, new = name(node), path(expanded_in("DIR", directory))
-        except InputError as error:
-            raise argparse.ArgumentError(self, str(error)) from None
-        except argparse.ArgumentTypeError:
-            raise argparse.ArgumentError(self, "must have the form ID=DIR") from None
+            node, new = name(node), path(directory)
+        except argparse.ArgumentTypeError as error:
+            why = (
+                f"{directory} {error}" if directory.startswith("~") and node else "must have the form ID=DIR"
+            )
+            raise argparse.ArgumentError(self, why) from None
         here = _real(new)
         others = [_real(each) for each in nodes.values()]
         if node in nodes or here in others:
