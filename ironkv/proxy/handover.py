@@ -20,6 +20,13 @@ log = logging.getLogger(__name__)
 
 AT_ONCE: Final = 32
 """Clients whose turn comes each time that the new proxy asks, which is at most once in a tick."""
+PAUSE_MAX_S: Final = 1.0
+"""Seconds after which the next clients go despite a backlog. Otherwise they would be closed in the end."""
+
+
+def may_continue(proxy: ProxyCore, last_at: float) -> bool:
+    """Return whether a proxy is ready for the next clients, if the last ones had their turn at `last_at`."""
+    return not proxy.links.has_backlog or proxy.now - last_at >= PAUSE_MAX_S
 
 
 class Handover:
@@ -46,7 +53,7 @@ class Handover:
 
     def call_next(self) -> None:
         """Let the next clients leave, each as soon as it can."""
-        if self._proxy.links.has_backlog:  # a blocked client needs a link here, too, before it leaves
+        if not may_continue(self._proxy, self._called_at):  # a blocked client needs a link here, too
             return
         waiting = [each for each in self._candidates() if each not in self._called]
         # Subscribers go last. A SUBSCRIBE that had to wait for new links could be overtaken by a write that

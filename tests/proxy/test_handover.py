@@ -7,7 +7,7 @@ import logging
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.proxy.handover import AT_ONCE
+from ironkv.proxy.handover import AT_ONCE, PAUSE_MAX_S, may_continue
 from ironkv.resp.parser import LARGE_BULK, Parser
 from tests.modules.shards.node.conftest import shards  # noqa: F401
 from tests.modules.shards.node.virtual import Shards
@@ -216,6 +216,18 @@ def test_clients_wait_for_their_turn_in_the_old_proxy(proxy: VirtualProxy) -> No
     new.cluster.advance(1000)
     new.client().ask("RPUSH jobs" + " a" * len(workers))
     assert all(each.take() == [[b"jobs", b"a"]] for each in workers)
+
+
+def test_links_that_the_node_has_not_answered_slow_the_handover_down(proxy: VirtualProxy) -> None:
+    for _ in range(2 * AT_ONCE):
+        proxy.client().send("XREAD BLOCK 0 STREAMS s 0")
+    replacement = Replacement(proxy)
+    replacement.new.muted.add(leader_of(proxy))  # its new connections are made, and get no reply
+    replacement.step()
+    replacement.step()
+    assert len(replacement.passed) == AT_ONCE
+    assert replacement.new.proxy.links.has_backlog
+    assert may_continue(replacement.new.proxy, replacement.new.proxy.now - 2 * PAUSE_MAX_S)
 
 
 def test_a_client_stays_if_the_new_proxy_cannot_take_it(proxy: VirtualProxy, app: Application) -> None:

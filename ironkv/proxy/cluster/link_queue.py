@@ -44,6 +44,8 @@ of connections immediately, so only a reply shows that the node keeps up.
 A link needs several turns of the node's event loop until that answer, and a busy node has long turns. With
 only four slots, such a node accepted 15 subscribers a second, and the others waited for their messages.
 """
+BACKLOG_FROM: Final = 16
+"""Number of new links without an answer from which a node counts as behind."""
 
 
 class Urgency(IntEnum):
@@ -72,8 +74,8 @@ class LinkQueues:
 
     @property
     def has_backlog(self) -> bool:
-        """Whether a link for which a client waits has not begun to connect yet."""
-        return any(queue.has_backlog for queue in self._by_address.values())
+        """Whether a node is behind with its new links. Its kernel accepts them long before it answers."""
+        return any(len(queue.unanswered) >= BACKLOG_FROM for queue in self._by_address.values())
 
     def open(self, address: NodeAddress, owner: LinkOwner, urgency: Urgency) -> QueuedLink:
         """Return a new link, which connects when it is its turn. Requests can be written to it already."""
@@ -91,6 +93,8 @@ class LinkQueue:
         self.now = now
         self.connected_at = -inf
         """Time at which a link last got its connection."""
+        self.unanswered: set[QueuedLink] = set()
+        """Links that wait for a slot, for their connection, or for the node's first reply."""
         self._waiting = {urgency: OrderedDict[QueuedLink, None]() for urgency in Urgency}
         self._urgent_slots: set[QueuedLink] = set()
         self._blocked_slots: set[QueuedLink] = set()
@@ -99,10 +103,6 @@ class LinkQueue:
     def add(self, link: QueuedLink) -> None:
         self._waiting[link.urgency][link] = None
         self._fill_slots()
-
-    @property
-    def has_backlog(self) -> bool:
-        return any(links for urgency, links in self._waiting.items() if urgency is not Urgency.IDLE)
 
     def is_waiting(self, link: QueuedLink) -> bool:
         """Return whether a link has not begun to connect yet."""
@@ -144,6 +144,7 @@ class QueuedLink(NodeLink):
         super().__init__(queue.network, queue.address, owner)
 
     def _open(self, network: ProxyNetwork, address: NodeAddress) -> None:
+        self._queue.unanswered.add(self)
         self._queue.add(self)
 
     def start(self) -> None:
@@ -181,6 +182,7 @@ class QueuedLink(NodeLink):
 
     def release_slot(self) -> None:
         """Let the next link connect. The owner calls this when the node has answered (`IDLE_MAX`)."""
+        self._queue.unanswered.discard(self)
         self._queue.remove(self)
 
     def abort(self) -> None:
@@ -193,7 +195,7 @@ class QueuedLink(NodeLink):
         self._connected_at = self._queue.now()
         self._queue.connected_at = self._connected_at
         if self.urgency < Urgency.MESSAGES:
-            self.release_slot()
+            self._queue.remove(self)
         super().connection_made(transport)
 
     def connection_lost(self, exc: Exception | None) -> None:

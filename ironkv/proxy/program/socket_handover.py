@@ -36,7 +36,7 @@ from ironkv.message_pack import Mismatch
 from ironkv.proxy.client.client_socket import ClientSocket
 from ironkv.proxy.client.passed_client import FORMAT, PassedClient, decode_client
 from ironkv.proxy.core import TICK_S, ProxyCore
-from ironkv.proxy.handover import Handover
+from ironkv.proxy.handover import Handover, may_continue
 from ironkv.proxy.program.sockets import ListeningSockets
 
 log = logging.getLogger(__name__)
@@ -111,11 +111,13 @@ class Predecessor:
                 pass
             has_ended.set()
 
+        asked_at = proxy.now
         self._connection.setblocking(False)
         loop.add_reader(self._connection.fileno(), receive)
         try:
             while not has_ended.is_set():
-                if not proxy.links.has_backlog:
+                if may_continue(proxy, asked_at):
+                    asked_at = proxy.now
                     with contextlib.suppress(OSError):  # only `receive` knows that no client is left
                         self._connection.send(bytes([FORMAT]))
                 await asyncio.sleep(TICK_S)
