@@ -25,6 +25,7 @@ PATIENCE_S: Final = 180.0
 Job = Callable[[int], None]
 """Does the piece of work with this number, and raises if the result is wrong."""
 
+
 class Product:
     """A product in the version and with the settings that its section of the page gives."""
 

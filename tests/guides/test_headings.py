@@ -27,6 +27,7 @@ WITHOUT_COMMANDS = {
 RULES = {"Changes of users", "What an undo can change"}
 """From these headings on, a page has rules and no procedures."""
 
+
 @pytest.mark.parametrize("page", ["repair.md", "undo.md", "members.md", "security.md"])
 def test_each_section_is_named_by_a_test(page: str) -> None:
     this = Path(__file__)
