@@ -21,7 +21,6 @@ WITHOUT_COMMANDS = {
     "An internal error",
     "Host names and DNS",
     "Change an address in the production setup",
-    "Flushed data stays on the disk",
 }
 """Sections that only explain or introduce, or whose tests take their commands from other sections."""
 RULES = {"Changes of users", "What an undo can change"}

@@ -1,4 +1,4 @@
-"""The figures and commands of job-queues.md with real libraries. tests/applications runs its settings."""
+"""The commands of job-queues.md and the memory of a waiting job. tests/applications runs the settings."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_memory_of_a_waiting_job(library: str, tmp_path: Path) -> None:
         urls = server.url, f"redis://:{PASSWORD}@127.0.0.1:{source.port}"
         measured = [bytes_of_a_job(library, url, tmp_path) for url in urls]
     print(f"{library}: {measured[0]:.0f} bytes in IronKV, {measured[1]:.0f} in Redis")
-    [row] = re.findall(rf"(?m)^\| {library} \|(.*)\|$", sections_of(PAGE)["Keep up with the jobs"])
+    [row] = re.findall(rf"(?m)^\| {library} \|(.*)\|$", sections_of("performance.md")["Waiting jobs"])
     *stated, hours = (int(cell.replace(",", "")) for cell in row.split("|"))
     assert measured == pytest.approx(stated, rel=0.1)  # a job of Celery names its machine, for example
     assert hours == (1 << 30) // (stated[0] * 10 * 3600)

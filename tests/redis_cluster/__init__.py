@@ -5,7 +5,7 @@ requests to the corresponding node of both, and compares the replies, redirectio
 
     sides        the two clusters
     cases        random requests for each command: plain, in transactions and in scripts
-    differences  what differs on purpose. docs/compatibility.md lists the same
+    differences  what differs on purpose. ironkv/modules/shards/README.md lists the same
     comparison   runs the cases
 
 `python -m tests.redis_cluster` is the long form of `test_oracle`.

@@ -1,4 +1,4 @@
-"""Intended differences from Redis Cluster. Each is named by its first words in compatibility.md."""
+"""Intended differences from Redis Cluster. Each is named by its first words in the shards' README."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ from tests.redis_cluster.differences import DIFFERENCES, FOLLOWERS_READ
 from tests.redis_cluster.sides import SHARDS, Side, Target, running_redis, running_shards
 from tests.state.commands.wire import meaning
 
-COMPATIBILITY = Path(__file__).parents[2] / "docs" / "compatibility.md"
+MANUAL = Path(__file__).parents[2] / "ironkv/modules/shards/README.md"
 ABOUT_SLOTS = ("EVAL", "GET", "MGET", "SCRIPT|LOAD", "SET", "SPUBLISH", "WATCH", "XREAD")
 """Rows that get more cases."""
 
@@ -67,5 +67,5 @@ def _check_parameters(ours: Side, theirs: Side) -> None:
 
 
 def test_each_intended_difference_is_documented() -> None:
-    text = COMPATIBILITY.read_text()
+    text = MANUAL.read_text()
     assert [name for name in (FOLLOWERS_READ, *DIFFERENCES) if f"- **{name}" not in text] == []

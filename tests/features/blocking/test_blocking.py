@@ -242,7 +242,7 @@ def in_scope(lines: list[str]) -> bool:
     Two cases are out of scope. Requests behind a blocking command run in an undefined order when two clients
     resume at once. The other case is a pipeline of three commands: the first may fail to fill a key, the
     second fills it, and the third reads it. The next client in the queue may wait in another way than the
-    first. Then it is served only with the next batch (docs/compatibility.md).
+    first. Then it is served only with the next batch (design/rare-faults.md).
     """
     if any(line.startswith("B") for line in lines[:-1]):
         return False
