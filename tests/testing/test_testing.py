@@ -17,9 +17,11 @@ import redis
 
 from ironkv.admin.local.processes import Process
 from ironkv.testing import Cluster, Server, wait_for
+from tests.guides.sections import SHARDS, sections_of
 
 ROOT = Path(__file__).resolve().parents[2]
-BLOCKS = re.findall(r"```python\n(.*?)```", (ROOT / "docs/testing.md").read_text(), re.DOTALL)
+GUIDE = (ROOT / "docs/testing.md").read_text() + sections_of(SHARDS)["Test with shards"]
+BLOCKS = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
 EXAMPLES = [block for block in BLOCKS if "def test_" in block]
 """The remaining block is the fixture for Django, which tests/applications/test_django_site.py runs."""
 ABANDONING = """
