@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import hmac
+
 import pytest
 
 from ironkv.admin.diagnosis import credential_checks
 from ironkv.admin.diagnosis.node_status import NodeStatus
+from ironkv.features.admin.host_info import fingerprint
+from ironkv.replication.peers.identity import Identity
 from tests.node.conftest import make_cluster  # noqa: F401
 from tests.node.virtual import Cluster, Maker
+from tests.replication.peers.test_saved_secret import FILES, OLD, RAW
 
 
 def _problems(cluster: Cluster) -> list[str]:
@@ -30,10 +35,28 @@ def test_passwords_in_the_settings_are_compared(
     cluster = make_cluster(3).boot()
     client = cluster.elect("node1").client()
     for node, given in zip(cluster.nodes.values(), passwords, strict=True):
-        node.group.links.identity.secret = b"the secret of the cluster"
+        node.group.links.identity = Identity("c", node.id, secret=FILES[0])
         section = node.server.settings.server
         section.requirepass, _, section.previous_requirepass = given.partition(" ")
     assert bool(_problems(cluster)) == differ
     assert client.ask("CONFIG SET requirepass logged") == [b"OK"]
     cluster.advance(100)
     assert not _problems(cluster), "the password in the log replaces those of the settings"
+
+
+@pytest.mark.parametrize("file", [*FILES, *RAW])
+def test_fingerprints_are_those_that_an_older_node_has_for_the_same_file(make_cluster, file):  # noqa: F811
+    (node,) = make_cluster(1).boot().nodes.values()
+    node.group.links.identity = Identity("c", node.id, secret=file)
+    node.server.settings.server.requirepass = "a"
+    fields = dict(node.features.info.fields("host"))
+    assert fields["host_cluster_secret"] == fingerprint(file.strip())
+    assert fields["host_password"] == fingerprint(hmac.digest(file.strip(), b"a", "sha256"))
+
+
+@pytest.mark.parametrize(("files", "differ"), [(FILES[:3], False), ([*FILES[1:3], RAW[0]], True)])
+def test_the_encoding_of_the_secret_is_no_difference(make_cluster, files, differ):  # noqa: F811
+    cluster = make_cluster(3).boot()
+    for node, file, previous in zip(cluster.nodes.values(), files, (b"", OLD, b""), strict=True):
+        node.group.links.identity = Identity("c", node.id, secret=file, previous_secret=previous)
+    assert bool(_problems(cluster)) == differ

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from ironkv.testing import Cluster, wait_for
@@ -20,6 +22,11 @@ SETTINGS = [
 ]
 
 
+def fingerprint_of(node):
+    with node.connect() as client:
+        return re.search(rb"host_cluster_secret:(\w+)", client.call("INFO", "host"))[1]
+
+
 @pytest.mark.parametrize("settings", SETTINGS)
 def test_a_rolling_upgrade_keeps_the_nodes_connected(tmp_path, settings):
     if "secret_file" in settings:
@@ -32,6 +39,7 @@ def test_a_rolling_upgrade_keeps_the_nodes_connected(tmp_path, settings):
         old, _ = cluster.nodes
         upgrade(cluster, cluster.nodes[1])
         assert versions(cluster).count(PREVIOUS) == 1
+        assert fingerprint_of(old) == fingerprint_of(cluster.nodes[1]), "or /health fails on all nodes"
         for node in cluster.nodes:
             make_leader(cluster, node)
             cluster.write("INCR", "writes")

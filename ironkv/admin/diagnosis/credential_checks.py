@@ -65,14 +65,19 @@ def is_expiry(error: str) -> bool:
 
 
 def _secrets(there: Sequence[NodeStatus]) -> Iterator[Finding]:
-    """Compare secrets by their fingerprints. During a rotation, two nodes need one in common."""
+    """Compare secrets by their fingerprints. Two nodes need one in common.
+
+    A node also accepts the previous secret during a rotation, and the decoded text of a secret that was saved
+    with a byte order mark.
+    """
     has_one_cluster_secret = len({node.info.get("host_cluster_secret") for node in there}) == 1
     for name, field, report, result in SECRETS:
         if field == "password" and not has_one_cluster_secret:
             continue  # the fingerprints of passwords depend on that secret
         marks = {node.id: mark for node in there if (mark := node.info.get(f"host_{field}"))}
         accepted = [
-            {marks[node.id]} | {node.info.get(f"host_previous_{field}", "none")} - {"none"}
+            {marks[node.id]}
+            | {node.info.get(f"host_{form}_{field}", "none") for form in ("previous", "decoded")} - {"none"}
             for node in there
             if node.id in marks
         ]

@@ -180,7 +180,7 @@ class Authorizer(Feature, Observer):
         """
         if self.group.loading or self.accounts.is_setting_overridden:
             return
-        secret = self.group.links.identity.secret
+        secret = self.group.links.identity.saved_secret
         section = self.settings.server
         for name, text in (
             ("password", section.requirepass),

@@ -211,7 +211,8 @@ class Info(Feature):
             "data_in_place": int(persistence.is_in_place()),
             "stalled_percent": round(100 * group.stall_meter.share) if group.stall_meter.is_stalled else 0,
             "disk_reserve": persistence.disk.space.reserve,
-            "cluster_secret": fingerprint(group.links.identity.secret),
+            "cluster_secret": fingerprint(group.links.identity.saved_secret),
+            "decoded_cluster_secret": fingerprint(group.links.identity.secret),
             "http_token": fingerprint(settings.http.token.encode("utf-8", "surrogateescape")),
             "previous_cluster_secret": fingerprint(group.links.identity.previous_secret),
             "previous_http_token": fingerprint(

@@ -57,10 +57,14 @@ class Identity:
         self.cluster = cluster
         self.node_id = node_id
         self.incarnation = incarnation
-        self._saved_secret = secret.strip()
-        """The secret with any byte order mark, as nodes below `_READS_TEXT_FROM` know it."""
+        self.saved_secret = secret.strip()
+        """The secret with any byte order mark, as nodes below `_READS_TEXT_FROM` know it.
+
+        Those nodes compare the fingerprints that this node reports with their own, so a fingerprint must be
+        derived from this form.
+        """
         text = as_utf8(secret).strip()
-        self.secret = text if len(text) >= SECRET_MIN else self._saved_secret
+        self.secret = text if len(text) >= SECRET_MIN else self.saved_secret
         self.previous_secret = previous_secret
         self.allow_insecure = allow_insecure
         """Whether to accept peers with no secret or a wrong one, so that a running cluster can adopt one."""
@@ -80,12 +84,12 @@ class Identity:
     @property
     def secrets(self) -> list[bytes]:
         """Secrets that this node accepts, the current one first."""
-        known = (self.secret, self.previous_secret, self._saved_secret)
+        known = (self.secret, self.previous_secret, self.saved_secret)
         return [each for each in dict.fromkeys(known) if each] if self.secret else []
 
     def secrets_to_prove(self, feature_level: int = OLDEST_PEER) -> list[bytes]:
         """Return the secrets to prove to a node of this feature level. A proof has room for two."""
-        first = self.secret if feature_level >= _READS_TEXT_FROM else self._saved_secret
+        first = self.secret if feature_level >= _READS_TEXT_FROM else self.saved_secret
         known = (first, self.previous_secret, *self.secrets)
         return [each for each in dict.fromkeys(known) if each][:2] if self.secret else []
 

@@ -7,14 +7,14 @@ PLANTS = (
     Plant(
         "saved secret: an older node gets no proof of the file's bytes",
         "replication/peers/identity.py",
-        "self.secret if feature_level >= _READS_TEXT_FROM else self._saved_secret",
+        "self.secret if feature_level >= _READS_TEXT_FROM else self.saved_secret",
         "self.secret",
         TESTS,
     ),
     Plant(
         "saved secret: the proof of an older node is rejected",
         "replication/peers/identity.py",
-        "(self.secret, self.previous_secret, self._saved_secret)",
+        "(self.secret, self.previous_secret, self.saved_secret)",
         "(self.secret, self.previous_secret)",
         TESTS,
     ),

@@ -44,7 +44,7 @@ class AccessReport(Feature):
         settings = self.settings
         value = settings.value(key)
         if key == "cluster.secret":  # it may come from cluster.secret_file
-            return fingerprint(self.group.links.identity.secret)
+            return fingerprint(self.group.links.identity.saved_secret)
         if key == "cluster.previous_secret":
             return fingerprint(self.group.links.identity.previous_secret)
         if key == "tls.ca_cert_file":

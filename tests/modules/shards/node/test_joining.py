@@ -73,7 +73,7 @@ def test_each_access_setting_must_be_equal(shards: Shards) -> None:
         section, _, name = key.partition(".")
         with pytest.MonkeyPatch.context() as patch:
             if key in ("cluster.secret", "cluster.previous_secret"):
-                patch.setattr(identity, name, value.encode())
+                patch.setattr(identity, "saved_secret" if name == "secret" else name, value.encode())
             else:
                 patch.setattr(getattr(settings, section), name, value)
             steps = " ".join(access_differences(ours, report(new, settings.server.requirepass)))
