@@ -177,6 +177,11 @@ class RateLimits(Feature):
         self.limited_bytes += size * refused // wanted
         return admitted
 
+    def admits_login(self, host: str) -> bool:
+        """Charge a login on the HTTP port like an AUTH from this host. Return whether it may be checked."""
+        address = f"[{host}]" if ":" in host else host
+        return bool(self._take(("address", address), self.rates.address_commands, 0, 1, 0, clock.boot_s()))
+
     def _take_spared_token(self, client: Client, size: int) -> bool:
         """Charge one spared request of `size` bytes, or return False if it must wait."""
         buckets = self._buckets_for(client, Allowance.SPARED)

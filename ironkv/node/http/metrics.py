@@ -55,7 +55,7 @@ class MetricsPage:
         self._rendered: dict[str, tuple[bytes, str]] = {}
 
     def extended(self, more: Stats) -> MetricsPage:
-        """Return a page with further stats, for one request."""
+        """Return a page with further stats."""
         return MetricsPage({**self._stats, **more}) if more else self
 
     def in_format(self, accept: str) -> tuple[bytes, str]:

@@ -18,10 +18,9 @@ from ironkv.features.cluster import raft
 from ironkv.node.http import health
 from ironkv.node.http.key_survey import KeySurvey
 from ironkv.node.http.late_server import LateServer
+from ironkv.node.http.metrics_login import may_see_names
 from ironkv.node.http.node_stats import collect_stats
-from ironkv.state.commands.acl.permissions import permissions_of
 from ironkv.state.commands.reply_future import ReplyFuture
-from ironkv.state.commands.table import find
 from ironkv.state.slots import slot_of
 from ironkv.system import clock
 
@@ -104,18 +103,12 @@ class NodeAdapter:
     def stats(self) -> dict[str, Any]:
         return collect_stats(self._node)
 
-    def stats_with_names(self, user: bytes, password: bytes, client: str) -> dict[str, Any]:
-        node = self._node
-        if node.group.loading or node.server.catch_up.may_lack_password:
-            return {}
-        accounts = node.features.authorizer.accounts
-        if not accounts.accepts(user, password):
-            node.features.audit.record_refusal(user, client, "HTTP", "WRONGPASS")
-            return {}
-        account = accounts.user(user)
-        if account is None or permissions_of(account).denial(find([b"INFO"]), [b"INFO"]) is not None:
-            return {}
-        return {name: value for part in node.modules.all for name, value in part.stats_with_names().items()}
+    def may_see_names(self, user: bytes, password: bytes, client: str) -> bool:
+        return may_see_names(self._node, user, password, client)
+
+    def stats_with_names(self) -> dict[str, Any]:
+        parts = self._node.modules.all
+        return {name: value for part in parts for name, value in part.stats_with_names().items()}
 
     def console_data(self) -> dict[str, Any]:
         node = self._node

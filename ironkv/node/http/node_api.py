@@ -52,8 +52,11 @@ class NodeApi(Protocol):
     def stats(self) -> dict[str, Any]:
         """Return the stats of `node.http.node_stats`. Call this on the node's loop."""
 
-    def stats_with_names(self, user: bytes, password: bytes, client: str) -> dict[str, Any]:
-        """Return the stats that name keys, if this login may run INFO. Call this on the node's loop."""
+    def may_see_names(self, user: bytes, password: bytes, client: str) -> bool:
+        """Return whether this login may read `stats_with_names`. Call this on the node's loop."""
+
+    def stats_with_names(self) -> dict[str, Any]:
+        """Return the stats that name keys. Call this on the node's loop."""
 
     def console_data(self) -> dict[str, Any]:
         """Return the stats, the slow commands, the biggest and hottest keys, and the recent load.

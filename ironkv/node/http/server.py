@@ -75,6 +75,9 @@ class HttpServer:
         self._collected_at = 0.0
         self._next_scrape: asyncio.Task[metrics.MetricsPage] | None = None
         """The collection of the metrics that has not begun yet."""
+        self._naming = asyncio.Lock()
+        self._named: tuple[metrics.MetricsPage, metrics.MetricsPage] | None = None
+        """The last page that a request with a login has got, without and with the names."""
         self._scraped_at = 0.0
         self._cpu_charged_s = 0.0
         """CPU time of the HTTP thread for which scrapes have already waited."""
@@ -182,6 +185,13 @@ class HttpServer:
         verdict = await self._findings.current()
         return metrics.MetricsPage({**await self._current(), **verdict.for_metrics()})
 
+    async def _with_names(self, page: metrics.MetricsPage) -> metrics.MetricsPage:
+        """Return the page of a scrape with the stats that name keys. All requests of that scrape share it."""
+        async with self._naming:
+            if self._named is None or self._named[0] is not page:
+                self._named = page, page.extended(await self._ask(self._source.stats_with_names))
+            return self._named[1]
+
     # -- answers
 
     async def _metrics(self, request: web.Request) -> web.Response:
@@ -191,7 +201,8 @@ class HttpServer:
         # A wrong login gets what a stranger gets, so that a changed password silences no alert.
         if (login := metrics.login_of(request.headers.get("Authorization", ""))) is not None:
             client = client_address(request)
-            page = page.extended(await self._ask(lambda: self._source.stats_with_names(*login, client)))
+            if await self._ask(lambda: self._source.may_see_names(*login, client)):
+                page = await self._with_names(page)
         body, content_type = page.in_format(request.headers.get("Accept", ""))
         return web.Response(body=body, headers={"Content-Type": content_type})
 

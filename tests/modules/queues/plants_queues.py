@@ -28,8 +28,8 @@ PLANTS = (
     ),
     Plant(
         "queues: any password shows the names in the metrics",
-        "node/http/node_adapter.py",
-        "if not accounts.accepts(user, password):",
+        "node/http/metrics_login.py",
+        "if account is None or not accounts.accepts(user, password):",
         "if False:",
         ("tests/modules/queues/test_tools.py",),
     ),

@@ -31,11 +31,13 @@ def test_who_sees_what(tmp_path, capsys, monkeypatch):
         cluster.write("LPUSH", NAME, JOB, JOB + "2")
         cluster.write("ACL", "SETUSER", "monitor", "on", ">secret", *USERS["monitor"].split())
         cluster.write("ACL", "SETUSER", "reader", "on", ">secret", "~*", "+get")
+        cluster.write("ACL", "SETUSER", "anybody", "on", "nopass", "+info")
         wait_for(
             lambda: "ironkv_queues_waiting_jobs 2.0" in scraped(node), "the queue is found", 90, pause=0.3
         )
 
-        for login in ("", "monitor:wrong", "reader:secret", "nobody:secret", "no colon"):
+        # Protected mode or client certificates may be all that guards a user without a password.
+        for login in ("", "monitor:wrong", "reader:secret", "nobody:x", "no colon", "default:x", "anybody:"):
             text = scraped(node, login)
             assert "ironkv_queues_stuck 0.0" in text
             assert "mail" not in text
