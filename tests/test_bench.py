@@ -122,7 +122,7 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     assert f"shared 2 cores of a processor. {after_machine}" in pages[0]
     assert "costs the leader 8 times as much" in pages[1]
     assert "The leader used 55 % of a core, and all four processes together 125 %" in pages[0]
-    _, _, costs_in_readme = pages[0].partition("\n## What it costs\n")
+    costs_in_readme = pages[0].partition("\n## What it costs\n")[2].partition("\n## ")[0]
     labels = [line.split(" | ")[0][2:] for line in costs_in_readme.splitlines() if line.startswith("|")]
     assert labels[2:] == [*summary.readme_rows(report)]
     assert "| primary cut off | Redis | 800 to 1,500 | 0 to 1 | 4 | 0.1 to 0.2 s |" in pages[2]
