@@ -22,7 +22,7 @@ from ironkv.resp import replies
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.extension_point import ExtensionPoint
-from ironkv.server.reads import ROUND, Reads
+from ironkv.server.reads import Reads
 from ironkv.state.commands.scripting.redis_call import REPEATED_BY_UNDO
 from ironkv.state.commands.table import Args, Command, NoopCheck, heads_group
 from ironkv.state.keyspace.keyspace import ExpiryNotLogged
@@ -110,8 +110,8 @@ class Noops:
         group = self._group
         term = group.driver.core.hard.term
         since_s = group.leader_watch.now_s
-        group.reads.add(partial(self._end_round, client, requests, answers, client.queued, term, since_s))
-        client.waits_for = ROUND
+        reader = partial(self._end_round, client, requests, answers, client.queued, term, since_s)
+        self._reads.suspend_for_round(client, reader)
 
     def _end_round(
         self,

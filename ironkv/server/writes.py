@@ -246,8 +246,9 @@ class Writes:
             raise self._group.redirects.not_leader()
         owner = self.user_changes.receiver(client)
         cost = cost_of_size(replies.size_of(args)) + Cost(needs_dry_run=find(args).needs_dry_run(args))
-        self._group.submit(owner, [args], cost, client.db_index)
-        return self.beyond_group.current(args, self._barriers.everywhere(owner.future))
+        future = self.beyond_group.current(args, self._barriers.everywhere(owner.future))
+        self._group.submit(owner, [args], cost, client.db_index)  # last, or an exception would deny the write
+        return future
 
     def not_leader(self, client: Client, command: Command, args: Args) -> NotAvailable:
         """Return the error that tells a client where to send this request."""

@@ -80,6 +80,24 @@ class Countdown:
                 raise self._error  # this also ends the profiling
 
 
+class ExecutorCountdown(Countdown):
+    """Countdown that goes on after the request was handed over, until the loop takes the next request."""
+
+    def __init__(self, calls: int, error: Planted) -> None:
+        super().__init__(calls, error)
+        self._spared: FrameType | None = None
+
+    def _notice(self, frame: FrameType, event: str, argument: Any) -> None:
+        name = frame.f_code.co_qualname
+        if self._spared is not None:
+            if event == "return" and frame is self._spared:
+                self._spared = None
+        elif event == "call" and name in HANDING_OVER and frame.f_back is not self._caller:
+            self._spared = frame
+        else:
+            super()._notice(frame, event, argument)
+
+
 class BackgroundCountdown(Countdown):
     """Countdown for a timer or a periodic job, which may fail anywhere but inside the calls of `SPARED`.
 

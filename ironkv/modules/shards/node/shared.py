@@ -163,8 +163,8 @@ class SharedCommands:
         future = ReplyFuture()
         future.waits = False
         asked = _Asked(future, request, self._user_of(request), self._scheduler.monotonic_ms() + CATCH_UP_MS)
-        self._send(asked)
         self._scheduler.call_later(ANSWER_MS / 1000, partial(self._give_up, asked))
+        self._send(asked)  # last, or an exception would deny a command that runs
         return future
 
     def _user_of(self, request: SharedRequest) -> User | None:
