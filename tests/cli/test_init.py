@@ -213,6 +213,23 @@ def test_interrupted_removal_is_completed_by_the_same_command(monkeypatch: pytes
     assert members_of("node1") == ["node1", "node3"]
 
 
+@pytest.mark.parametrize("has_bundles", [False, True])
+def test_removal_never_overwrites_an_edited_password(has_bundles: bool) -> None:
+    """After ACL SETUSER, the edited file has the only password that the cluster accepts."""
+    run(*NODES)
+    (FOLDER / "admin.secret").write_text("the-only-one-that-works\n")
+    if has_bundles:
+        run()
+    before = snapshot()
+    assert run("--remove=node2") == exit_status.FAILED
+    assert snapshot() == before
+    run()
+    (FOLDER / "admin.secret.old").unlink()
+    run()
+    assert run("--remove=node2") == 0
+    assert (FOLDER / "admin.secret.old").read_text() == "the-only-one-that-works\n"
+
+
 def test_archive_credentials(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "of the $nodes")
     run(*NODES, "--archive=s3://backups/shop")

@@ -141,7 +141,11 @@ def add(options: argparse.Namespace) -> int:
 
 def found(options: argparse.Namespace) -> int:
     """Found the cluster unless it exists, and wait for its first leader."""
-    if founding.found(access_from(options), TIMEOUT_S, force=options.force):
+    try:
+        access = access_from(options)
+    except Unreachable:  # the nodes may still be starting, and the founding waits for them
+        access = connection_options.endpoints_from(options)[0]
+    if founding.found(access, TIMEOUT_S, force=options.force):
         output.result(options, "the cluster is founded", founded=True)
     else:
         output.result(options, "the cluster exists already: nothing was changed", founded=False)
