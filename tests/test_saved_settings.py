@@ -97,6 +97,27 @@ def test_the_password_of_a_user_is_never_read_as_rules(password):
     assert read_users(load([], environ)) == read_users(load([], {"IRONKV_SERVER_USERS": hashed}))
 
 
+@pytest.mark.parametrize("user", ["service-portal", "a-service-host", "prod-env-worker", "name", "port"])
+@pytest.mark.parametrize("password", ["/pw", "tcp://pw"])
+def test_the_password_of_a_user_is_not_taken_for_a_variable_of_kubernetes(user, password):
+    variable = "IRONKV_USER_PASSWORD_" + user.upper().replace("-", "_")
+    users = read_users(load([], {"IRONKV_SERVER_USERS": f"{user} on", variable: password}))
+    assert users == read_users(load([], {"IRONKV_SERVER_USERS": f"{user} on >{password}"}))
+
+
+@pytest.mark.parametrize("rules", ["on nopass", "on resetpass", "reset on"])
+def test_no_rule_cancels_the_password_in_a_variable(rules):
+    environ = {"IRONKV_SERVER_USERS": f"default {rules}", "IRONKV_USER_PASSWORD_DEFAULT": "pw"}
+    user = read_users(load([], environ))[b"default"]
+    assert (user.nopass, len(user.passwords)) == (False, 1)
+
+
+def test_the_password_in_a_variable_replaces_the_one_that_acl_save_has_written():
+    Path("users.acl").write_text(f"user shop on #{hashlib.sha256(b'leaked').hexdigest()}\n")
+    users = read_users(load(["--aclfile", "users.acl"], {"IRONKV_USER_PASSWORD_SHOP": "new"}))
+    assert users == read_users(load([], {"IRONKV_SERVER_USERS": "shop on >new"}))
+
+
 @pytest.mark.parametrize(
     ("users", "password", "message"),
     [("a-b on", "\n", "only a line break"), ("b on", "pw", "names 0"), ("a-b on\na.b on", "pw", "names 2")],
@@ -138,6 +159,13 @@ def test_the_refusal_has_the_right_name(wrong, right):
     ) as said:
         load([], {f"IRONKV_{wrong}": "hunter2"})
     assert "hunter2" not in str(said.value)
+
+
+@pytest.mark.parametrize("section", ["TLS", "CLUSTER"])
+def test_a_section_is_not_taken_for_a_setting_of_another_section(section):
+    with pytest.raises(ConfigError, match=f"IRONKV_{section}") as said:
+        load([], {f"IRONKV_{section}": "yes"})
+    assert f"_{section}," not in str(said.value)
 
 
 def test_variables_of_other_programs_are_harmless():

@@ -47,7 +47,7 @@ def read(environ: Mapping[str, str]) -> tuple[Layer, list[str]]:
         rest = variable.removeprefix("IRONKV_").lower()
         section, _, name = ("log_level" if rest == "log" else rest).partition("_")
         key = f"{section}.{name}"
-        if key not in known and (meant := _settings_named(rest, known)):
+        if key not in known and rest not in fields(Settings) and (meant := _settings_named(rest, known)):
             right = either([f"IRONKV_{each.replace('.', '_').upper()}" for each in meant])
             problems.append(f"{variable}: no such setting; name it {right}, or unset it for this node")
         elif section in fields(Settings) or _has_misspelled_section(section, name):
@@ -60,7 +60,8 @@ def read(environ: Mapping[str, str]) -> tuple[Layer, list[str]]:
 
 def user_passwords(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the variables that hold the password of a user, such as IRONKV_USER_PASSWORD_SHOP."""
-    return {name: text for name, text in _own_variables(environ).items() if name.startswith(USER_PASSWORD)}
+    # A user may have any name, such as `service-portal`, so `_INJECTED` must not filter these.
+    return {name: text for name, text in environ.items() if name.startswith(USER_PASSWORD) and text}
 
 
 def _settings_named(name: str, known: list[str]) -> list[str]:

@@ -6,7 +6,7 @@ https://redis.io/docs/latest/operate/oss_and_stack/management/security/acl/#use-
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 from ironkv.config.settings import USER_PASSWORD, ConfigError, Settings
 from ironkv.errors import CommandError
@@ -29,7 +29,7 @@ def read_users(settings: Settings) -> dict[bytes, User]:
     """
     users: dict[bytes, User] = {}
     definitions = [*_definitions(settings)]
-    _add_passwords(settings.user_passwords, [words for _, words in definitions])
+    _add_passwords(settings, [words for _, words in definitions])
     for place, words in definitions:
         user = _user(place, words)
         if user.name in users:
@@ -72,20 +72,22 @@ def _lines(text: bytes) -> Iterator[tuple[int, bytes]]:
             yield number, line
 
 
-def _add_passwords(passwords: Mapping[str, str], definitions: list[list[bytes]]) -> None:
-    """Give each variable's password to its user, as the first rule. Raises ConfigError.
+def _add_passwords(settings: Settings, definitions: list[list[bytes]]) -> None:
+    """Give each variable's password to its user, as the last rule, which none can cancel. Raises ConfigError.
 
     The Helm chart passes the passwords in this way. Within the text of `server.users`, a password with a
     space or a line break would become further rules.
     """
-    for variable, password in passwords.items():
+    for variable, password in settings.user_passwords.items():
         wanted = variable.removeprefix(USER_PASSWORD).encode("utf-8", "surrogateescape")
         named = [words for words in definitions if re.sub(rb"\W", b"_", words[0].upper()) == wanted]
         if len(named) != 1:
             raise ConfigError(
                 f"{variable}: must name one user of server.users or the ACL file, but names {len(named)}"
             )
-        named[0].insert(1, b">" + password.encode("utf-8", "surrogateescape"))
+        if settings.server.aclfile:  # ACL SAVE may have written a former value of the variable into the file
+            named[0].append(b"resetpass")
+        named[0].append(b">" + password.encode("utf-8", "surrogateescape"))
 
 
 def _user(place: str, words: list[bytes]) -> User:
