@@ -105,7 +105,7 @@ class Certificates:
         self.rejection: Rejection | None = None
         """Reason why the other nodes would reject the certificates in use."""
         with contextlib.suppress(TlsError):  # building the first contexts reports this
-            self.validity = _validity(files())
+            self._note_validity(files(), _validity(files()))
             self._note_rejection(self._rejection_of(files()))
 
     @property
@@ -184,8 +184,8 @@ class Certificates:
         versions = _versions(files)
         validity = _validity(files)
         for name, setting, path in _own_certificates(files):
-            own = validity[name]
-            if not own.not_before <= clock.wall_s() <= own.not_after:
+            own = validity.get(name)
+            if own and not own.not_before <= clock.wall_s() <= own.not_after:
                 period = f"{_shown(own.not_before)} to {_shown(own.not_after)}"
                 raise TlsError(f"{setting} {path} is only valid from {period}")
         rejection = self._rejection_of(files)
@@ -205,7 +205,7 @@ class Certificates:
             return
         loaded.install()
         self._loaded = loaded.versions
-        self.validity = loaded.validity
+        self._note_validity(loaded.files, loaded.validity)
         self._error = ""
         if own := loaded.validity.get("certificate"):
             log.info("certificates reloaded for new connections; valid until %s", _shown(own.not_after))
@@ -220,6 +220,17 @@ class Certificates:
             log.error("keeping the old certificates: %s", reason)
         self._loaded = versions
         self._error = reason
+
+    def _note_validity(self, files: Files, validity: dict[str, Validity]) -> None:
+        self.validity = validity
+        for name, setting, path in _own_certificates(files):
+            if name not in validity:
+                log.warning(
+                    "cannot read when %s %s expires, because its encoding is not standard. No warning will "
+                    "come before it expires, so have it issued again with a current version of OpenSSL",
+                    self._options.get(setting, setting),
+                    path,
+                )
 
     def _note_rejection(self, rejection: Rejection | None) -> None:
         self.rejection = rejection
@@ -251,29 +262,30 @@ def _own_certificates(files: Files) -> list[tuple[str, str, str]]:
 
 
 def _validity(files: Files) -> dict[str, Validity]:
-    """Return the validity of each certificate, and of the issuer that expires first. Raises TlsError."""
+    """Return the validity of each readable certificate, and of the issuer that expires first.
+
+    Raises TlsError if a file is missing or empty. OpenSSL decides later whether its content is usable.
+    """
     chains = {name: _read(setting, path) for name, setting, path in _own_certificates(files)}
-    found = {name: Validity(chain[0].not_before, chain[0].not_after) for name, chain in chains.items()}
-    trusted = _read("tls.ca_cert_file", files.authority, is_bundle=True) if files.authority else []
+    found = {name: Validity(own.not_before, own.not_after) for name, (own, *_) in chains.items() if own}
+    trusted = _read("tls.ca_cert_file", files.authority) if files.authority else []
     needed: list[x509.Certificate] = []
     for chain in chains.values():
-        names = {each.issuer for each in chain}
-        if issuers := [each for each in trusted if each.subject in names]:
+        names = {each.issuer for each in chain if each}
+        if issuers := [each for each in trusted if each and each.subject in names]:
             # A renewed authority keeps its name. An intermediate certificate may expire before it.
-            needed += [max(issuers, key=lambda each: each.not_after), *chain[1:]]
+            needed += [max(issuers, key=lambda each: each.not_after), *filter(None, chain[1:])]
     if needed:
         first = min(needed, key=lambda each: each.not_after)
         found["authority"] = Validity(first.not_before, first.not_after)
     return found
 
 
-def _read(setting: str, path: str, *, is_bundle: bool = False) -> list[x509.Certificate]:
+def _read(setting: str, path: str) -> list[x509.Certificate | None]:
     try:
-        found = x509.parse(read_utf8(path), is_bundle=is_bundle)
+        found = x509.parse(read_utf8(path))
     except OSError as error:
         raise TlsError(f"{setting} {path}: {error.strerror}") from error
-    except ValueError as error:
-        raise TlsError(f"{setting} {path}: a certificate cannot be read") from error
     if not found:
         raise TlsError(f"{setting} {path}: the file contains no certificate")
     return found

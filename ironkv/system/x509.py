@@ -15,7 +15,7 @@ _PEM: Final = re.compile(rb"-----BEGIN (TRUSTED |X509 )?CERTIFICATE-----([^-]+)-
 
 
 class Certificate(NamedTuple):
-    """Fields of one certificate. Names are in DER, and times are Unix times in seconds."""
+    """Fields of one certificate. Names are in DER, or empty if unreadable. Times are in Unix seconds."""
 
     issuer: bytes
     subject: bytes
@@ -23,22 +23,20 @@ class Certificate(NamedTuple):
     not_after: int
 
 
-def parse(pem: bytes, *, is_bundle: bool = False) -> list[Certificate]:
-    """Return the certificates of a file in their order. Raises ValueError.
+def parse(pem: bytes) -> list[Certificate | None]:
+    """Return the certificates of a file in their order, with None for each one that cannot be read.
 
-    The library `cryptography` is stricter than OpenSSL. A bundle of authorities may have an old root that
-    only OpenSSL accepts. With `is_bundle`, such a root is left out, so that it cannot block a renewal.
+    The library `cryptography` is stricter than OpenSSL, so such a certificate may still work.
     """
-    found = []
+    found: list[Certificate | None] = []
     for label, text in _PEM.findall(pem):
-        der = base64.b64decode(text)
-        if label == b"TRUSTED ":  # `openssl x509 -trustout` appends its settings to the certificate
-            der = der[: 4 + int.from_bytes(der[2:4])]
         try:
+            der = base64.b64decode(text)
+            if label == b"TRUSTED ":  # `openssl x509 -trustout` appends its settings to the certificate
+                der = der[: 4 + int.from_bytes(der[2:4])]
             found.append(_certificate(der))
         except ValueError:
-            if not is_bundle:
-                raise
+            found.append(None)
     return found
 
 
@@ -51,9 +49,16 @@ def _certificate(der: bytes) -> Certificate:
         loaded = x509.load_der_x509_certificate(der)
     except x509.InvalidVersion as error:
         raise ValueError(str(error)) from None
+
+    def name(field: str) -> bytes:
+        try:
+            return bytes(getattr(loaded, field).public_bytes())
+        except ValueError:  # for example, `Müller` in a T61String, as older versions of OpenSSL write it
+            return b""
+
     return Certificate(
-        loaded.issuer.public_bytes(),
-        loaded.subject.public_bytes(),
+        name("issuer"),
+        name("subject"),
         int(loaded.not_valid_before_utc.timestamp()),
         int(loaded.not_valid_after_utc.timestamp()),
     )

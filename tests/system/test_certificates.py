@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import ssl
 import time
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta
@@ -115,7 +116,7 @@ def test_files_behind_swapped_links_are_loaded_once_they_rest(tmp_path: Path) ->
 @pytest.mark.parametrize(
     ("fault", "reason"),
     [
-        ("empty", "contains no certificate"), ("garbled", "cannot be read"), ("missing", "No such file"),
+        ("empty", "contains no certificate"), ("garbled", "tls.cert_file"), ("missing", "No such file"),
         ("other key", "tls.key_file"), ("expired", "is only valid from"), ("untrusted", "the issuer"),
         ("other name", "is not for node1 or 127.0.0.1"), ("other key of the issuer", "would reject"),
         ("servers only", "purpose"),
@@ -233,3 +234,28 @@ def test_client_certificate_is_watched_and_checked(tmp_path: Path, fault: str, r
     server.expiry_after(2)
     assert re.search(reason or "^$", server.certificates.error)
     assert server.certificates.validity["client_certificate"].not_after == (first if reason else second)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_readable"),
+    [
+        (b"\x0c\x07trustme", b"\x14\x07tr\xfcstme", True),  # Latin-1 in a T61String
+        (b"\x0c\x07trustme", b"\x13\x07*rustme", False),  # no character of a PrintableString
+        (b"\x55\x1d\x13\x01\x01\xff", b"\x55\x1d\x13\x01\x01\x00", False),  # `critical FALSE`
+    ],
+)
+def test_certificate_that_only_openssl_accepts_is_renewed(tmp_path, caplog, old, new, is_readable):
+    def edit(file):
+        der = ssl.PEM_cert_to_DER_cert(file.read_text())
+        assert old in der
+        file.write_text(ssl.DER_cert_to_PEM_cert(der.replace(old, new)))
+
+    server = Watched(tmp_path, names=())
+    authority = trustme.CA(organization_name="trustme")
+    end = server.secret.renew(authority, edit=edit)
+    server.certificates.reload()
+    started = Certificates(lambda: server.secret.files, server._prepare)
+    assert server.installed == 1
+    for each in (server.certificates, started):
+        assert [own.not_after for own in each.validity.values()] == [end] * is_readable
+    assert caplog.text.count("cannot read when tls.cert_file") == (0 if is_readable else 2)

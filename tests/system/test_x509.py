@@ -35,11 +35,9 @@ def test_settings_of_a_trusted_certificate_are_ignored(der):
 def test_root_with_a_negative_serial_number_does_not_spoil_a_bundle(der):
     serial = der.index(VERSION_3) + len(VERSION_3) + 2
     negative = der[:serial] + b"\x81" + der[serial + 1 :]
-    assert x509.parse(pem(negative) + pem(der), is_bundle=True)[-1].not_after == END.timestamp()
+    assert x509.parse(pem(negative) + pem(der))[-1].not_after == END.timestamp()
 
 
-def test_only_a_bundle_may_have_an_unreadable_certificate(der):
+def test_an_unreadable_certificate_hides_no_other(der):
     file = pem(der.replace(VERSION_3, VERSION_3[:-1] + b"\x07")) + pem(der)
-    assert x509.parse(file, is_bundle=True) == x509.parse(pem(der))
-    with pytest.raises(ValueError, match="version"):
-        x509.parse(file)
+    assert x509.parse(file) == [None, *x509.parse(pem(der))]

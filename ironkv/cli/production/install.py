@@ -262,6 +262,8 @@ def _check_node(content: dict[str, bytes], node: str, pid: str) -> None:
 
 def _check_certificate(pem: bytes) -> None:
     certificate, *_ = x509.parse(pem)
+    if certificate is None:
+        raise Refused("the bundle's certificate cannot be read: run `ironkv init` again")
     if time.time() > certificate.not_after:
         raise Refused("the bundle's certificate has expired: run `ironkv init` again, or correct the clock")
     if time.time() < certificate.not_before:
