@@ -199,7 +199,7 @@ TIME_FORMS: Final = (
     "ends with Z or an offset such as +01:00, a date such as 2026-11-23 for its 00:00, or Unix milliseconds"
 )
 _time_of = re.compile(
-    r"(?:(\d{4}-\d\d-\d\d)[T ])?(\d\d?:\d\d(?::\d\d(?:\.\d{1,9})?)?(?:Z|[+-]\d\d:[0-5]\d)?)", re.ASCII
+    r"(?:(\d{4}-\d\d-\d\d)[T ])?(\d\d?:\d\d(?::\d\d(?:[.,]\d{1,9})?)?(?:Z|[+-]\d\d:[0-5]\d)?)", re.ASCII
 ).fullmatch
 """`fromisoformat` alone accepts more: it reads `14.01` as 14:00, and the end of `10-15` as a time zone."""
 

@@ -32,7 +32,7 @@ def change_in_transit(head: bytes) -> str:
         is_converted = bool(line) and (not line.endswith(b"\r\n") or line.endswith(b"\r\r\n"))
     else:
         # In binary data, a line feed rarely follows a carriage return.
-        is_binary = head.startswith((b"REDIS", b"VALKEY", b"IRONKV"))
+        is_binary = head.startswith((b"REDIS", b"VALKEY", b"IRONKV", b"age-"))
         is_converted = is_binary and head.count(b"\n") == head.count(b"\r\n") > 0
     if is_converted:
         return f"the file's line ends seem to be converted, as by Git or FTP in text mode. {_COPY_AGAIN}"

@@ -11,6 +11,7 @@ from argparse import ArgumentTypeError
 from datetime import datetime
 from pathlib import Path
 
+import pyrage
 import pytest
 
 from ironkv import exit_status
@@ -51,7 +52,7 @@ def said(capsys, *words, status=0):
     "text",
     [
         "2027-01-05 14:01", "2027-01-05T14:01:00", "2027-01-05T13:01Z", "2027-01-05T08:01:00.000-05:00",
-        "1799154060000",
+        "1799154060000", "2027-01-05 14:01:00,000", "2027-01-05T14:01:00,000000000+01:00",
     ],
 )  # fmt: skip
 def test_documented_times(berlin, text):
@@ -105,6 +106,14 @@ def test_a_point_outside_the_log_is_refused_with_its_range(builder, capsys, word
     error = said(capsys, "dump", builder.stop(), *words.split(), status=exit_status.FAILED)
     first = 29 if "--log" in words else 33  # the snapshot is at entry 33
     assert f"entries {first} to 35 (2027-01-15T08:00:00.0{first}Z to 2027-01-15T08:00:00.035Z)" in error
+
+
+def test_a_time_before_the_first_write_is_outside_the_log(builder, capsys):
+    builder.write("SET a 1")
+    path = builder.stop()
+    error = said(capsys, "export", path, f"{path}.rdb", "--at", "2020-01-01", status=exit_status.FAILED)
+    assert "out of reach" in error
+    assert "is before the first entry" in said(capsys, "dump", path, "--log", "--to", "2020-01-01")
 
 
 @pytest.mark.parametrize("words", ["--at", "--log --from", "--log --to"])
@@ -240,7 +249,7 @@ def test_an_append_only_directory_from_a_mac(tmp_path, capsys):
     assert "a\nb" in capsys.readouterr().out
 
 
-@pytest.mark.parametrize("kind", ["aof", "rdb", "backup"])
+@pytest.mark.parametrize("kind", ["aof", "rdb", "backup", "encrypted"])
 @pytest.mark.parametrize(
     ("change", "cause"),
     [
@@ -255,9 +264,17 @@ def test_a_change_in_transit_is_named(tmp_path, capsys, kind, change, cause):
     if kind == "rdb":
         imported(capsys, file)
         said(capsys, "export", f"{file}.data", file, "--force")
+    if kind == "encrypted":
+        key = pyrage.x25519.Identity.generate()
+        (tmp_path / "key").write_text(str(key))
+        (tmp_path / "key").chmod(0o600)
+        file.write_bytes(pyrage.encrypt(file.read_bytes(), [key.to_public()]))
     changed = tmp_path / "changed"
     changed.write_bytes(change(file.read_bytes()))
     if kind == "backup":
         assert cause in said(capsys, "dump", changed, status=exit_status.FATAL_ERROR)
+    elif kind == "encrypted":
+        words = "dump", changed, "--identity", tmp_path / "key"
+        assert cause in said(capsys, *words, status=exit_status.FATAL_ERROR)
     else:
         assert cause in imported(capsys, changed, exit_status.FATAL_ERROR)

@@ -191,7 +191,10 @@ class DataSource(ABC):
         # The listing shows the time of each entry, so only a time needs an explanation.
         if isinstance(start, UnixMs):
             note_understood("--from", start, first, self._time_until(first))
-        if isinstance(end, UnixMs):
+        if isinstance(end, UnixMs) and last < self.first_entry:
+            listed = self._range(self.first_entry, self.last_listed)
+            note(f"--to {utc_time(end)} is before the first entry: {self.path} has {listed}")
+        elif isinstance(end, UnixMs):
             note_understood("--to", end, last, self._time_until(last))
         return first, last
 
@@ -224,8 +227,8 @@ class DataSource(ABC):
         index = self.last_index_until(time_ms)
         if index >= self.first_entry:
             written_ms = self._time_from(index)
-        elif index == 0:
-            written_ms = 0
+        elif index == 0:  # before the first write
+            return -1
         else:
             written_ms = next((each.stamp_ms for each in self.manifests if each.index == index), _NEVER_MS)
         # As in `ironkv restore`: an idle cluster cannot be told from a node that has missed later writes.

@@ -29,6 +29,7 @@ def test_restore_explains_the_point(tmp_path):
     for file in [*(tmp_path / "archive").rglob("*")]:
         file.with_name(f"._{file.name}").write_bytes(b"\0\5\26\7\0\2\0\0Mac OS X")
 
+    assert ": ok;" in ironkv("archive", "verify", url).out
     restored = ironkv(
         "restore", url, "--cluster=new", f"--into=n={tmp_path}/new", "--json", "--at", good.index
     )

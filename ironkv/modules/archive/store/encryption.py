@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeAlias
 
 from ironkv.errors import FatalError
+from ironkv.system.transit import change_in_transit
 
 if TYPE_CHECKING:
     from _typeshed import SupportsRead, SupportsWrite
@@ -137,11 +138,13 @@ def encrypting(out: SupportsWrite[bytes], keys: Keys) -> Iterator[SupportsWrite[
 @contextmanager
 def decrypting(stream: BinaryIO, keys: Keys, name: str) -> Iterator[SupportsRead[bytes]]:
     """Yield the plain data of a stream, which may be a file of age. Raises as `decrypt` does."""
-    head = stream.read(len(MAGIC))
+    head = stream.read(len(MAGIC) + len(b"v1\r\n"))
     whole = Joined(iter([head]), stream)
-    if head != MAGIC:
+    if not head.startswith(MAGIC):
         yield whole
         return
+    if cause := change_in_transit(head):
+        raise FatalError(f"{name} cannot be decrypted: {cause}")
 
     def work(plain: BinaryIO) -> None:
         with _decryption(keys, name) as age:
