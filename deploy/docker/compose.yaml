@@ -34,8 +34,12 @@ x-node: &node
 x-bucket: &bucket # without a value, a variable is passed on only if it is set
   AWS_ACCESS_KEY_ID:
   AWS_SECRET_ACCESS_KEY:
+  AWS_SESSION_TOKEN:
   AWS_REGION:
+  AWS_DEFAULT_REGION:
+  AWS_ENDPOINT_URL_S3:
   AWS_ENDPOINT_URL:
+  AWS_ENDPOINT:
 
 x-environment: &environment
   <<: *bucket

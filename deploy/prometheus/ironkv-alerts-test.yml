@@ -163,19 +163,22 @@ tests:
   - name: the Prometheus operator names the job after the Service
     interval: 10s
     input_series:
-      - {series: 'up{job="shop-ironkv-nodes", instance="a"}', values: "1x5 0x30"}
-      - {series: 'ironkv_health{job="shop-ironkv-nodes", instance="a"}', values: "0x5 stale"}
-      - {series: 'up{job="shop-ironkv-nodes", instance="never seen"}', values: "0x35"}
+      - {series: 'up{job="shop-ironkv-nodes", service="kv", instance="a"}', values: "1x5 0x30"}
+      - {series: 'ironkv_health{job="shop-ironkv-nodes", service="kv", instance="a"}', values: "0x5 stale"}
+      - {series: 'up{job="shop-ironkv-nodes", service="kv", instance="never seen"}', values: "0x35"}
+      # A job that scrapes all annotated pods also has those of other programs.
+      - {series: 'ironkv_health{job="kubernetes-pods", instance="kv"}', values: "0x35"}
+      - {series: 'up{job="kubernetes-pods", instance="web"}', values: "0x35"}
       - {series: 'up{job="postgres", instance="b"}', values: "0x35"}
     alert_rule_test:
       - eval_time: 3m
         alertname: IronKVNodeDown
         exp_alerts:
-          - exp_labels: {severity: warning, job: shop-ironkv-nodes, instance: a}
+          - exp_labels: {severity: warning, job: shop-ironkv-nodes, service: kv, instance: a}
             exp_annotations:
               summary: Prometheus cannot scrape a
               description: &unreachable The node is down or hangs, or Prometheus has the wrong address or TLS settings for its HTTP port.
-          - exp_labels: {severity: warning, job: shop-ironkv-nodes, instance: never seen}
+          - exp_labels: {severity: warning, job: shop-ironkv-nodes, service: kv, instance: never seen}
             exp_annotations:
               summary: Prometheus cannot scrape never seen
               description: *unreachable

@@ -74,9 +74,12 @@ groups:
           summary: "The last backup was taken more than 26 hours ago"
           description: "Check the timer or the CronJob that runs `ironkv backup`, and read the log of its last run."
       # The next two rules cover what no node can report: that Prometheus does not get the findings.
-      # A job with another name, such as the one that the Prometheus operator names after a Service, is known by its metrics.
+      # In a job with another name, which may also scrape other programs, a node is known by its own metrics or by those of its Service.
       - alert: IronKVNodeDown
-        expr: up{job="ironkv"} == 0 or (up == 0 and on (job) last_over_time(ironkv_health[1d]))
+        expr: >
+          up{job="ironkv"} == 0
+          or (up == 0 and on (job, instance) last_over_time(ironkv_health[1d]))
+          or (up{service!=""} == 0 and on (job, namespace, service) last_over_time(ironkv_health[1d]))
         for: 1m
         labels: {severity: warning}
         annotations:
