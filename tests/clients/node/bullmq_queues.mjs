@@ -17,6 +17,7 @@ if (role === "work") {
   await queue.add("resize", {}, { delay: 3_600_000 });
   const paused = new Queue("reports", { connection, prefix: "{shop}" });
   await paused.add("report", {});
+  await paused.add("report", {}, { delay: 1 });
   await paused.pause();
   await Promise.all([queue.close(), paused.close()]);
 }

@@ -100,9 +100,9 @@ def test_rq(server):
 def test_dramatiq(server):
     dramatiq = Application(server, 3)
     dramatiq.run(PYTHON, "dramatiq_jobs.py")
-    dramatiq.expect("exports", kind="Dramatiq", waiting=6, delayed=1, failed=0, running=None, state="ok")
+    dramatiq.expect("exports", kind="Dramatiq", waiting=7, delayed=1, failed=0, running=None, state="ok")
     with dramatiq.worker(PYTHON, "-m", "dramatiq", "dramatiq_jobs", "-p", "1", "-t", "1"):
-        dramatiq.expect("exports", waiting=3, delayed=1, failed=1, state="busy")  # one job is prefetched
+        dramatiq.expect("exports", waiting=4, delayed=1, failed=1, state="busy")  # one job is prefetched
     assert set(dramatiq.rows()) == {"exports"}
 
 
@@ -113,7 +113,7 @@ def test_bullmq(server):
     row = bullmq.expect("thumbnails", kind="BullMQ", waiting=5, running=0, delayed=1, failed=0, state="ok")
     assert row["oldest_s"] is not None
     assert not row["oldest_is_minimum"]
-    bullmq.expect("{shop}:reports", waiting=1, state="paused")
+    bullmq.expect("{shop}:reports", waiting=2, delayed=0, state="paused")
     with bullmq.worker(*command, "work"):
         bullmq.expect("thumbnails", waiting=3, running=1, failed=1, state="busy")
     bullmq.expect("thumbnails", waiting=3, running=0, state="ok")

@@ -67,7 +67,8 @@ def test_queues_that_move_pause_or_have_a_busy_worker_are_not_stuck(single, clie
     client.ask("LPUSH long " + " ".join(f"job{number}" for number in range(500)), "LPUSH urgent starved")
     for name in ("paused", "busy", "killed", "delayed"):
         client.ask(f"HSET bull:{name}:meta version bullmq:6.0.0")
-    client.ask("HSET bull:paused:meta paused 1", "LPUSH bull:paused:wait 1", "ZADD bull:delayed:delayed 9 1")
+    client.ask("HSET bull:paused:meta paused 1", "LPUSH bull:paused:wait 1")
+    client.ask(f"ZADD bull:delayed:delayed {(node.group.leader_time_ms() + 60 * MINUTE) << 12} 1")
     for name in ("busy", "killed"):
         client.ask(
             f"LPUSH bull:{name}:wait 2", f"LPUSH bull:{name}:active 1", f"SET bull:{name}:1:lock a EX 30"
@@ -133,6 +134,36 @@ def test_a_key_for_which_a_worker_waits_is_a_queue_even_after_that_worker_has_di
     assert (row["next_end"], row["waiting"], row["idle"], row["unmoved_s"] >= 10) == (end, 2, 0, True)
 
 
+def test_a_worker_that_is_mostly_busy_reveals_its_queue(single):
+    for _ in range(8):
+        worker = single.leader().client().send("BRPOP huey.redis.app printer:mutex 0")
+        single.advance(5 * SECOND)
+        worker.vanish()
+        single.advance(20 * SECOND)
+    assert [*table(single.leader())] == ["huey.redis.app"]
+
+
+def test_delayed_jobs_that_are_due_wait_for_a_worker(single, client):
+    now_ms = single.leader().group.leader_time_ms()
+    client.ask("HSET bull:b:meta version bullmq:6.0.0")
+    for number, due_ms in enumerate((now_ms + SECOND, now_ms + SECOND, now_ms + 60 * MINUTE)):
+        client.ask(f"ZADD bull:b:delayed {(due_ms << 12) + number} {number}")
+        job = b'{"args":[],"options":{"redis_message_id":"a","eta":%d},"message_id":"a"}' % due_ms
+        for name in ("dead", "full"):
+            client.call(b"HSET", f"dramatiq:{name}.DQ.msgs".encode(), b"%d" % number, job)
+            client.ask(f"RPUSH dramatiq:{name}.DQ {number}")
+    client.ask("SADD dramatiq:__acks__.w.full.DQ 9")  # a live worker has no room for more delayed jobs
+    for _ in range(17):
+        client.ask(f"ZADD dramatiq:__heartbeats__ {single.leader().group.leader_time_ms()} w")
+        single.advance(20 * SECOND)
+    rows = table(single.leader())
+    assert {name: (row["waiting"], row["delayed"], row["state"]) for name, row in rows.items()} == {
+        "b": (2, 1, "stuck"), "dead": (2, 1, "stuck"), "full": (0, 3, "ok"),
+    }  # fmt: skip
+    # A worker of Dramatiq stops its heartbeat while it has no room for any job.
+    assert "unless all of them are busy" in warnings(single.leader())[1][1]
+
+
 def test_replies_and_locks_do_not_crowd_out_a_queue(single, client):
     node = single.leader()
     crowd = [f"answer:{number}" for number in range(300)]
@@ -194,6 +225,25 @@ def test_a_backlog_that_keeps_growing_is_filling_but_one_burst_is_not(single, cl
     assert 1_600 < int(fields(node, "health")["queues_growth_bytes_per_s"]) < 1_900  # 100 jobs a minute
     client.ask("CONFIG SET maxmemory 1gb")
     assert not warnings(node)
+
+
+@pytest.mark.parametrize(("first", "later"), [(500_000, 10), (10, 20_000)])
+@pytest.mark.parametrize(
+    ("declare", "push", "job"),
+    [
+        ("SADD rq:queues rq:queue:q", "RPUSH rq:queue:q", b"rq:job:%d"),
+        ("HSET bull:q:meta version bullmq:6.0.0", "LPUSH bull:q:wait", b"bull:q:%d"),
+    ],
+)
+def test_the_growth_follows_from_the_size_of_new_jobs(single, client, declare, push, job, first, later):
+    client.ask(declare)
+    chance = random.Random(1)
+    for number in range(25):
+        client.call(b"HSET", job % number, b"data", chance.randbytes(later if number else first))
+        client.ask(f"{push} {number}")
+        single.advance(30 * SECOND)
+    growth = int(fields(single.leader(), "health")["queues_growth_bytes_per_s"])
+    assert later // 30 <= growth <= (later + 1000) // 30
 
 
 LOOK_ALIKES = (
@@ -274,7 +324,7 @@ ANCHORS = (
 KEYS = """
     _kombu.binding.q q q:3 unacked unacked_index rq:queues rq:queue:q rq:job:1 rq:wip:q rq:failed:q w w:work
     rq:workers:q d:__heartbeats__ d:q d:q.msgs d:q.XQ d:q.DQ.msgs b:q:meta b:q:wait b:q:prioritized b:q:1
-    b:q:active queues queue:q processes paused
+    b:q:active queues queue:q processes paused b:q:delayed d:q.DQ
 """
 
 

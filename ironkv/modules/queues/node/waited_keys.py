@@ -19,13 +19,17 @@ from ironkv.modules.queues.state.libraries import ONE_OFF
 from ironkv.modules.queues.state.search import NAME_MAX, queues_of
 from ironkv.modules.queues.state.view import Place
 
-WAITED_MS: Final = 30_000
-"""Time for which every sample must find a blocked client."""
+SIGHTINGS_MIN: Final = 7
+"""Number of samples that must find a blocked client. Seven in a row take 30 s."""
+GAP_MS: Final = 300_000
+"""Maximum time between two of these samples. A worker is not blocked while it runs a job."""
 ALIKE_MAX: Final = 16
 """Maximum keys whose names differ only in their numbers, such as `jobs:1` to `jobs:16`."""
 KEYS_MAX: Final = 20_000
 """Maximum keys with blocked clients that one round examines."""
-_NO_QUEUE: Final = re.compile(rb"\x06\x16|\d{6}|(?<![a-z])(?:lock|reply|signal)(?![a-z])", re.IGNORECASE)
+_NO_QUEUE: Final = re.compile(
+    rb"\x06\x16|\d{6}|(?<![a-z])(?:lock|mutex|semaphore|reply|signal)(?![a-z])", re.IGNORECASE
+)
 _NUMBER: Final = re.compile(rb"[0-9a-f]*[0-9][0-9a-f]*", re.IGNORECASE)
 
 
@@ -34,7 +38,8 @@ class WaitedKeys:
 
     def __init__(self, blocking: Blocking) -> None:
         self._blocking = blocking
-        self._since_ms: dict[Place, int] = {}
+        self._sightings: dict[Place, tuple[int, int]] = {}
+        """Number of samples that have found a client blocked on a key, and the time of the last one."""
 
     def count(self, database: int, key: bytes, group: bytes | None) -> int:
         """Return the number of clients that wait to take a job from a key."""
@@ -48,7 +53,7 @@ class WaitedKeys:
 
     def search(self, now_ms: int) -> Iterator[Place | None]:
         """Yield the queues that blocked clients reveal, and None between steps."""
-        since_ms: dict[Place, int] = {}
+        waited: list[Place] = []
         alike: Counter[bytes] = Counter()
         for index, key in [*islice(self._blocking.queues, KEYS_MAX)]:
             yield None
@@ -63,13 +68,21 @@ class WaitedKeys:
                 yield from queues_of(database, key.removesuffix(b"marker") + b"meta")
             elif not (ONE_OFF.search(key) or _NO_QUEUE.search(key)):
                 kind = "list" if waiter.type_name == b"list" else "sorted set"
-                place = Place(kind, index, key, detail=_end_of(waiter))
-                since_ms[place] = self._since_ms.get(place, now_ms)
+                waited.append(Place(kind, index, key, detail=_end_of(waiter)))
                 alike[_NUMBER.sub(b"#", key)] += 1
-        self._since_ms = since_ms
-        for place, first_ms in since_ms.items():
-            is_queue = now_ms - first_ms >= WAITED_MS and alike[_NUMBER.sub(b"#", place.name)] <= ALIKE_MAX
-            yield place if is_queue else None
+        sightings = {}
+        for place in waited:
+            if alike[_NUMBER.sub(b"#", place.name)] > ALIKE_MAX:
+                yield None
+                continue
+            count = self._sightings.get(place, (0, 0))[0] + 1
+            sightings[place] = count, now_ms
+            yield place if count >= SIGHTINGS_MIN else None
+        for place, (count, last_ms) in self._sightings.items():
+            if now_ms - last_ms <= GAP_MS and len(sightings) < KEYS_MAX:
+                sightings.setdefault(place, (count, last_ms))
+            yield None
+        self._sightings = sightings
 
 
 def _end_of(waiter: Waiter) -> bytes:

@@ -29,6 +29,8 @@ from ironkv.state.types.packing import PackedValue
 
 WORKERS_MAX: Final = 200
 """Maximum workers or running jobs that one sample examines. With more, their number is not shown."""
+DELAYED_MAX: Final = 100
+"""Maximum delayed jobs of Dramatiq that one sample examines."""
 ALIVE_MS: Final = 60_000
 """Age of a worker's heartbeat up to which the worker counts as alive."""
 ONE_OFF: Final = re.compile(rb"[0-9a-f]{8}-[0-9a-f]{4}-|[0-9a-f]{16}|pidbox|celeryev", re.IGNORECASE)
@@ -128,9 +130,9 @@ def _sample_rq(view: View, place: Place) -> Sample | None:
         is_paused=view.has(prefix + b"suspended"),
     )
     if ids:
-        job = b"%bjob:%b" % (prefix, ids[0])
-        sample.job_bytes = view.bytes_each(key) + view.bytes_of(job)
-        sample.queued_ms = _iso_ms(view.fields(job).get(b"enqueued_at"))
+        _, (newest,) = view.next_jobs(key, "right")
+        sample.job_bytes = view.bytes_each(key) + view.bytes_of(b"%bjob:%b" % (prefix, newest))
+        sample.queued_ms = _iso_ms(view.fields(b"%bjob:%b" % (prefix, ids[0])).get(b"enqueued_at"))
     names = view.members(b"%bworkers:%b" % (prefix, place.name), WORKERS_MAX + 1)
     workers = [each for name in names if (each := view.fields(name)) and b"death" not in each]
     # A killed worker's hash expires after 90 s if the worker was busy, but after 8 minutes if it was idle.
@@ -161,25 +163,42 @@ def _live_dramatiq_processes(view: View, prefix: bytes) -> list[bytes]:
     return [*beats.members(first, len(beats))]
 
 
+def _has_dramatiq_worker(view: View, prefix: bytes, queue: bytes) -> bool:
+    """Return whether a live process holds jobs of a queue."""
+    processes = view.shared(_live_dramatiq_processes, prefix)
+    return any(view.has(b"%b__acks__.%b.%b" % (prefix, each, queue)) for each in processes)
+
+
+def _due_in_dramatiq(view: View, prefix: bytes, queue: bytes) -> list[bytes]:
+    """Return those of the oldest delayed jobs that are due, unless a worker is there to fetch them."""
+    _, ids = view.next_jobs(prefix + queue, "left", DELAYED_MAX)
+    if not ids or _has_dramatiq_worker(view, prefix, queue):
+        return []
+    jobs = view.fields(prefix + queue + b".msgs")
+    return [each for each in ids if 0 < (_json_number(b"eta", jobs.get(each) or b"") or 0) < view.now_ms]
+
+
 def _sample_dramatiq(view: View, place: Place) -> Sample | None:
     if not view.has(place.prefix + b"__heartbeats__"):
         return None
     key = place.prefix + place.name
     length, ids = view.next_jobs(key, "left")
+    due = _due_in_dramatiq(view, place.prefix, place.name + b".DQ")
     sample = Sample(
         key,
         "left",
-        waiting=length,
-        heads=(fingerprint(ids),),
-        delayed=view.length(key + b".DQ.msgs", b"hash"),
+        waiting=length + len(due),
+        heads=(fingerprint(ids), fingerprint(due)),
+        delayed=max(view.length(key + b".DQ.msgs", b"hash") - len(due), 0),
         failed=view.length(key + b".XQ", b"zset"),
     )
     if ids:
         sample.job_bytes = view.bytes_each(key) + view.bytes_each(key + b".msgs")
-        sample.is_busy = any(
-            view.has(b"%b__acks__.%b.%b" % (place.prefix, process, place.name))
-            for process in view.shared(_live_dramatiq_processes, place.prefix)
-        )
+    elif due:
+        sample.key = key + b".DQ"
+        sample.job_bytes = view.bytes_each(sample.key) + view.bytes_each(sample.key + b".msgs")
+    if sample.waiting:
+        sample.is_busy = _has_dramatiq_worker(view, place.prefix, place.name)
     return sample
 
 
@@ -200,12 +219,15 @@ def _sample_bullmq(view: View, place: Place) -> Sample | None:
     base = b"%b%b:" % (place.prefix, place.name)
     if not (meta := view.fields(base + b"meta")):
         return None
+    # Only a worker moves a delayed job on when it is due. The score is that time in ms, times 4096.
+    delayed = view.structure(base + b"delayed", b"zset")
+    due = delayed.below_score(view.now_ms << 12) if delayed else 0
     sample = Sample(
         base + b"wait",
         "right",
         waiting=0,
         heads=(),
-        delayed=view.length(base + b"delayed", b"zset"),
+        delayed=len(delayed or ()) - due,
         failed=view.length(base + b"failed", b"zset"),
         idle=view.blocked(base + b"marker"),
         is_paused=b"paused" in meta,
@@ -219,7 +241,8 @@ def _sample_bullmq(view: View, place: Place) -> Sample | None:
         if ids and not waiting:
             sample.key = base + suffix
             sample.next_end = end
-            sample.job_bytes = view.bytes_each(sample.key) + view.bytes_of(base + ids[0])
+            _, (newest,) = view.next_jobs(sample.key, "left" if end == "right" else "max")
+            sample.job_bytes = view.bytes_each(sample.key) + view.bytes_of(base + newest)
             job = view.fields(base + ids[0])
             # The time of a job's creation says nothing about its wait after a delay, a retry or its children.
             if b"processedOn" not in job and b'"delay"' not in (job.get(b"opts") or b""):
@@ -227,8 +250,14 @@ def _sample_bullmq(view: View, place: Place) -> Sample | None:
                 sample.queued_ms = None if is_parent else _number(job.get(b"timestamp"))
         waiting += length - len(first) + len(ids)
         heads.append(fingerprint(ids))
-    sample.waiting = waiting
-    sample.heads = tuple(heads)
+    if due and not waiting:
+        sample.key = base + b"delayed"
+        sample.next_end = "min"
+        sample.job_bytes = view.bytes_each(sample.key) + view.bytes_of(
+            base + delayed.members(due - 1, due)[0]
+        )
+    sample.waiting = waiting + due
+    sample.heads = (*heads, fingerprint(delayed.members(0, 1)) if due else 0)
     length, active = view.next_jobs(base + b"active", "left", WORKERS_MAX)
     locked = sum(view.has(b"%b%b:lock" % (base, each)) for each in active)
     sample.running = locked if length <= WORKERS_MAX else None

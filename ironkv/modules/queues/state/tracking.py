@@ -20,6 +20,7 @@ HISTORY_POINTS: Final = 30
 POINT_MS: Final = 60_000
 GROWTH_POINTS: Final = 5
 """Minutes in each of the two periods in which a backlog must have grown. One burst of jobs is no trend."""
+PERIOD_MS: Final = GROWTH_POINTS * POINT_MS
 
 
 class TrackedQueue(Struct, array_like=True, gc=False):
@@ -36,7 +37,8 @@ class TrackedQueue(Struct, array_like=True, gc=False):
     sampled_ms: int
     history: list[int | None]
     """Backlog at the last sample of each minute, oldest first."""
-    job_bytes: int
+    sizes: list[tuple[int, int]]
+    """Sum and number of the sampled sizes of new jobs in each of the last three periods, oldest first."""
     used_ms: int = 0
     """Last time at which the queue was found, or had a job or a blocked worker."""
 
@@ -48,7 +50,9 @@ class TrackedQueue(Struct, array_like=True, gc=False):
         jobs = min((later or 0) - (earlier or 0) for earlier, later in pairwise(points))
         if (self.row.waiting or 0) < (points[1] or 0):  # the backlog has just been worked off or purged
             return 0
-        return max(jobs, 0) * self.job_bytes * 1000 // (GROWTH_POINTS * POINT_MS)
+        # The lower of two averages, so that one huge job does not stand for all.
+        job_bytes = min((total // count for total, count in self.sizes[:-1] if count), default=0)
+        return max(jobs, 0) * job_bytes * 1000 // PERIOD_MS
 
 
 def track(view: View, place: Place, before: TrackedQueue | None) -> TrackedQueue | None:
@@ -67,13 +71,13 @@ def track(view: View, place: Place, before: TrackedQueue | None) -> TrackedQueue
         sample.idle,
     )  # fmt: skip
     new = TrackedQueue(
-        place, row, sample.heads, sample.last_taken, now_ms, now_ms, now_ms, [sample.waiting],
-        sample.job_bytes,
-    )  # fmt: skip
+        place, row, sample.heads, sample.last_taken, now_ms, now_ms, now_ms, [sample.waiting], []
+    )
     row.unmoved_is_minimum = before is None
     if before is not None:
         new.last_taken = sample.last_taken or before.last_taken
         new.history = _extended(before, now_ms, sample.waiting)
+        new.sizes = _sizes(before, now_ms, sample)
         if _is_unmoved(before, sample):
             new.moved_ms = min(before.moved_ms, now_ms)
             row.unmoved_is_minimum = before.row.unmoved_is_minimum
@@ -113,6 +117,16 @@ def _extended(before: TrackedQueue, now_ms: int, waiting: int | None) -> list[in
     if minutes <= 0:
         return [*before.history[:-1], waiting]
     return [*before.history, *[None] * (minutes - 1), waiting][-HISTORY_POINTS:]
+
+
+def _sizes(before: TrackedQueue, now_ms: int, sample: Sample) -> list[tuple[int, int]]:
+    sizes = before.sizes
+    if not sizes or now_ms // PERIOD_MS != before.sampled_ms // PERIOD_MS:
+        sizes = [*sizes[-2:], (0, 0)]
+    if (sample.waiting or 0) > (before.row.waiting or 0):
+        total, count = sizes[-1]
+        sizes = [*sizes[:-1], (total + sample.job_bytes, count + 1)]
+    return sizes
 
 
 def _name_of(place: Place) -> str:

@@ -44,7 +44,7 @@ class Sample:
     heads: tuple[int, ...] | None
     """Fingerprint of the next job of each priority, or 0 without one. None if the jobs look alike."""
     job_bytes: int = 0
-    """Estimated memory of one waiting job."""
+    """Memory of an average waiting job, or of the newest one if each job has its own key."""
     last_taken: int = 0
     """Fingerprint of the job that was taken last, or 0 if the keys do not show it now."""
     queued_ms: float | None = None

@@ -1,4 +1,4 @@
-"""Dramatiq: run as a script, it queues a job that fails, five that never end, and one for later."""
+"""Dramatiq: run as a script, it queues a job that fails, five that never end, and two with a delay."""
 
 import os
 import time
@@ -18,3 +18,4 @@ if __name__ == "__main__":
     for seconds in (-1, *[3_600] * 5):
         sleep.send(seconds)
     sleep.send_with_options(args=(0,), delay=3_600_000)
+    sleep.send_with_options(args=(0,), delay=1)
