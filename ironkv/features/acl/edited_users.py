@@ -20,6 +20,7 @@ from math import inf
 from typing import Any, Final
 
 from ironkv.errors import CommandError
+from ironkv.features.acl.stale_denials import StaleDenials
 from ironkv.raft.voters import majority
 from ironkv.replication.peers.channel import PeerMessage
 from ironkv.replication.writes.batch import ReplyReceiver
@@ -55,6 +56,8 @@ VOTE_EVERY_S: Final = 1.0
 """Seconds after which a vote is repeated, because a broken connection drops it."""
 PATIENCE_S: Final = 5.0
 """Seconds after an election for which a change of users waits for a restore's users, before it is refused."""
+EXPECTED_S: Final = 2 * VOTE_EVERY_S
+"""Seconds after a started node has found its first leader for which denials wait for the node's edit."""
 NAMES_SHOWN: Final = 10
 RESTORE_PENDING: Final = (
     "TRYAGAIN the restored cluster has not adopted the users of its settings yet. Start all nodes with the "
@@ -66,6 +69,8 @@ class UsersVote(PeerMessage, tag=47):
     """What the sender's settings say about users, as `SettingsUsers.plain`."""
 
     settings: list[Any]
+    is_saved: bool = False
+    """Whether ACL SAVE has written the users, so that they are no edit."""
 
 
 class AwaitingRestoredUsers(Gate):
@@ -86,11 +91,14 @@ class AwaitingRestoredUsers(Gate):
 class EditedUsers(Feature, Observer):
     """Votes for the users of this node's settings, and at the leader logs those of a majority."""
 
-    def __init__(self, server: Server, accounts: Accounts) -> None:
+    def __init__(self, server: Server, accounts: Accounts, denials: StaleDenials) -> None:
         super().__init__(server)
         self._accounts = accounts
         self._votes: dict[str, SettingsUsers] = {}
         """Last vote of each connected peer."""
+        self._saved: set[str] = set()
+        """Nodes whose vote has the users of an ACL SAVE."""
+        self._expected_until_s = inf
         self._voted_to: str | None = None
         self._voted_at_s = -inf
         self._role_changed_at_s = inf
@@ -105,6 +113,7 @@ class EditedUsers(Feature, Observer):
         events.role_changed.subscribe(self._on_role_change)
         self.group.channel.on(UsersVote, self._on_vote)
         self.group.cron.every(POLL_S, self._poll)
+        denials.expects_edit.provide(self._expects_edit)
         self._follow_restore()
 
     def table_changed(self, table: Table[Any]) -> None:
@@ -118,6 +127,7 @@ class EditedUsers(Feature, Observer):
         """
         saved = tuple(users[name] for name in sorted(users))
         self._accounts.of_settings = replace(self._accounts.of_settings, users=saved)
+        self._saved.add(self.settings.node.id)
         self._may_differ = True
         for peer in self.group.reachable():  # a former leader may still hold this node's earlier vote
             self._send_vote(peer)
@@ -137,8 +147,24 @@ class EditedUsers(Feature, Observer):
             return not restore_changes_users(tables.users, tables.settings_users, settings)
         return is_adopted(tables.users, tables.settings_users, settings)
 
+    def _expects_edit(self) -> bool:
+        """Return whether this node has just started with an edit, which the cluster may adopt any moment.
+
+        After a restart of all nodes, the new password would otherwise get WRONGPASS until the votes are in.
+        """
+        if self.group.leader() is None or self.group.cron.now_s >= self._expected_until_s:
+            return False
+        tables = self.keyspace.tables
+        if not (self._is_in_force() and tables.users) or self.settings.node.id in self._saved:
+            return False
+        own = self._accounts.of_settings
+        adopted = tables.settings_users
+        return adopted.users not in (None, own.users) or adopted.requirepass not in (None, own.requirepass)
+
     def _poll(self) -> None:
         self._follow_restore()
+        if self._expected_until_s == inf and self.group.leader() is not None and not self.group.loading:
+            self._expected_until_s = self.group.cron.now_s + EXPECTED_S
         if not self._is_in_force():
             return
         self._may_differ = self._may_differ and not self._is_adopted(self._accounts.of_settings)
@@ -153,14 +179,18 @@ class EditedUsers(Feature, Observer):
                 self._send_vote(leader)
 
     def _send_vote(self, peer: str) -> None:
-        self.group.channel.send(peer, UsersVote(self._accounts.of_settings.plain()))
+        is_saved = self.settings.node.id in self._saved
+        self.group.channel.send(peer, UsersVote(self._accounts.of_settings.plain(), is_saved))
 
     def _on_vote(self, peer: str, vote: UsersVote) -> None:
         self._votes[peer] = SettingsUsers.from_plain(vote.settings)
+        if vote.is_saved:
+            self._saved.add(peer)
 
     def _forget_vote(self, peer: str) -> None:
         """Forget a peer's vote, because the peer may come back with other settings."""
         self._votes.pop(peer, None)
+        self._saved.discard(peer)
 
     def _count_votes(self) -> None:
         driver = self.group.driver
@@ -177,14 +207,16 @@ class EditedUsers(Feature, Observer):
         voters = driver.core.configuration.voters or {me}
         for wanted, nodes in nodes_of.items():
             if len(nodes & voters) >= majority(len(voters)) and not self._is_adopted(wanted):
-                self._log_adoption(wanted, is_alone=len(voters) == 1)
+                is_saved = len(nodes & voters & self._saved) >= majority(len(voters))
+                self._log_adoption(wanted, is_alone=len(voters) == 1, is_saved=is_saved)
 
-    def _log_adoption(self, wanted: SettingsUsers, *, is_alone: bool) -> None:
+    def _log_adoption(self, wanted: SettingsUsers, *, is_alone: bool, is_saved: bool) -> None:
         current = self.keyspace.tables.users
         before = self.keyspace.tables.settings_users
         if is_alone and is_outvoted(current, before, wanted):
             return
-        users, adopted = adopt(current, before, wanted)
+        # The cluster has had saved users already. As an edit, they would undo the commands since ACL SAVE.
+        users, adopted = adopt(current, replace(before, users=wanted.users) if is_saved else before, wanted)
         names = sorted(name for name in {*current, *users} if current.get(name) != users.get(name))
         changes = []
         for name in names:

@@ -11,17 +11,21 @@ of the denial, and closes the connection, so the rest of the pipeline does not r
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from ironkv.errors import LOADING, NotAvailable, ReplyError
 from ironkv.features.cluster.status import raft_status
 from ironkv.server.client import Client
+from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.server import Server
 
 UNCONFIRMED: Final = (
     "CLUSTERDOWN this node does not know that password or permission, and cannot reach a leader to check "
     "whether its users are up to date: check the credentials, or retry later"
 )
+RETRY_S: Final = 0.05
+"""Seconds after which a request that waits for an edit of the users is checked again."""
 
 
 class StaleDenials:
@@ -31,6 +35,8 @@ class StaleDenials:
         self._group = server.group
         self._reads = server.reads
         self._freshness_checks = server.freshness_checks
+        self.expects_edit = ExtensionPoint[Callable[[], bool]]("StaleDenials.expects_edit", lambda: False)
+        """Returns whether the cluster is probably about to adopt the users of this node's settings."""
 
     def waits_for_catch_up(self, client: Client) -> bool:
         """Return whether a denied request must wait until this node has caught up, and then be checked again.
@@ -38,6 +44,10 @@ class StaleDenials:
         This also begins the wait. So call it only from the function that runs the request (an `Executor`).
         After True, that function must return False, which leaves the request in the client's queue.
         """
+        if self.expects_edit.current():
+            client.suspend("edit of the users")
+            self._group.scheduler.call_later(RETRY_S, client.resume)
+            return True
         if self._are_users_current(client) or self._group.loading or self._group.leader_to_ask() is None:
             return False
         if not client.pending:

@@ -16,13 +16,17 @@ connection would keep its rights forever. Four rules prevent this:
   all connections of each user that has lost a password.
 - MONITOR and CLIENT TRACKING keep sending data without further requests, and may have been started under
   outdated rules. So each change of users closes the connections that lack the permission for them.
+
+An edit of the settings is stricter than a command. In Redis, the restart closes all connections, and the old
+password never works again. Here, a restarted node accepts it until the cluster has adopted the edit. So the
+adoption closes the connections that have logged in with a password that it removes.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final
+from typing import Any, Final
 
 from ironkv.features.monitor import Monitoring
 from ironkv.features.tracking.tracked_client import TrackedClient
@@ -37,6 +41,8 @@ from ironkv.state.commands.acl.rules import hashed
 from ironkv.state.commands.acl.users import Accounts
 from ironkv.state.commands.table import Args, find
 from ironkv.state.keyspace.observers import Cause, Observer, Replacement
+from ironkv.state.tables.registry import Tables
+from ironkv.state.tables.table import Table
 from ironkv.state.tables.users import DEFAULT_NAME, User, Users
 
 log = logging.getLogger(__name__)
@@ -52,13 +58,13 @@ _WATCHING: Final[dict[type[State], Args]] = {
 
 
 class ProvisionalLogin(State):
-    """Marks a client that logged in while this node could not be sure that its users were up to date."""
+    """A login with a password, or one while this node could not be sure that its users were up to date."""
 
     __slots__ = ("confirmation", "password_hash")
 
     def __init__(self, confirmation: int, password_hash: bytes | None) -> None:
         self.confirmation = confirmation
-        """Number for `FreshnessChecks.has`. Once that is true, this state has no effect any more."""
+        """Number for `FreshnessChecks.has`. Once that is true, the login is no longer provisional."""
         self.password_hash = password_hash
         """None if the client has given no password."""
 
@@ -89,7 +95,9 @@ class StaleLogins(Observer):
 
         If that index is unknown, as after loading a snapshot, this is a later one.
         """
-        self._group.keyspace.observers.add(self)
+        self._changed_at = 0
+        """Applied index at the latest change."""
+        self._group.keyspace.observers.add(self, tables=[Tables.settings_users])
 
     def add_doubt(self, is_late: Callable[[], bool]) -> None:
         """Register a function that returns True if this node may have skipped earlier changes of users.
@@ -101,7 +109,7 @@ class StaleLogins(Observer):
     def on_login(self, client: Client, password: bytes | None) -> None:
         """Mark a client's new login as provisional, unless this node knows that its users are current."""
         confirmation = self._freshness_checks.request()
-        if self._freshness_checks.has(confirmation):
+        if password is None and self._freshness_checks.has(confirmation):
             client.leave(ProvisionalLogin)
         else:
             client.enter(ProvisionalLogin(confirmation, None if password is None else hashed(password)))
@@ -128,6 +136,7 @@ class StaleLogins(Observer):
             names = {*self._after, *defined}
         self._defined = defined
         self._before = {}
+        self._changed_at = self._group.keyspace.applied_index
         for name in {*names, DEFAULT_NAME}:  # the default user also has the passwords of the settings
             before = self._after.get(name)
             after = self._accounts.user(name)
@@ -147,6 +156,25 @@ class StaleLogins(Observer):
         """Close those of `clients` whose login or MONITOR may have been allowed only by outdated users."""
         if not self._group.loading:
             self._close(clients, has_skipped=any(is_late() for is_late in self._doubts))
+
+    def table_changed(self, table: Table[Any]) -> None:
+        """Close the logins that an adoption of the settings has revoked. It has just changed the users."""
+        if self._group.loading or self._changed_at != self._group.keyspace.applied_index:
+            return
+        for client in [*self._clients.by_id.values()]:
+            before = self._before.get(client.user)
+            after = self._after.get(client.user)
+            if (
+                before is None
+                or after is None
+                or not client.authenticated
+                or isinstance(client, ConsoleClient)
+            ):
+                continue
+            login = client.state(ProvisionalLogin)
+            password_hash = None if login is None else login.password_hash
+            if _accepts(before, password_hash) and not _accepts(after, password_hash):
+                _close_revoked(client)
 
     def keys_replaced(self, replacement: Replacement) -> None:
         # The changes of users before such a state are unknown.
@@ -174,15 +202,18 @@ class StaleLogins(Observer):
             is_restricted_now = before.unrestricted and not after.unrestricted
             is_stale = has_skipped and (is_restricted_now or _accepts_less(before, after))
             if (login := provisional_login(client, self._freshness_checks)) is not None:
-                is_stale |= is_restricted_now or not _accepts(after, login)
+                is_stale |= is_restricted_now or not _accepts(after, login.password_hash)
             if is_stale or _watches_without_right(client, after):
-                log.info(
-                    "closing client %s: a password or permission of user %s that this connection relies on "
-                    "was revoked",
-                    client.address,
-                    decode_text(client.user),
-                )
-                client.kill()  # at once, so that a request that waits for a leader is dropped
+                _close_revoked(client)
+
+
+def _close_revoked(client: Client) -> None:
+    log.info(
+        "closing client %s: a password or permission of user %s that this connection relies on was revoked",
+        client.address,
+        decode_text(client.user),
+    )
+    client.kill()  # at once, so that a request that waits for a leader is dropped
 
 
 def _watches_without_right(client: Client, user: User) -> bool:
@@ -192,8 +223,8 @@ def _watches_without_right(client: Client, user: User) -> bool:
     )
 
 
-def _accepts(user: User, login: ProvisionalLogin) -> bool:
-    return user.enabled and (user.nopass or login.password_hash in user.passwords)
+def _accepts(user: User, password_hash: bytes | None) -> bool:
+    return user.enabled and (user.nopass or password_hash in user.passwords)
 
 
 def _accepts_less(before: User, after: User) -> bool:

@@ -20,7 +20,7 @@ PLANTS = (
     Plant(
         "V3: a login with a revoked password outlives the catch-up of its node",
         "features/acl/stale_logins.py",
-        "is_stale |= is_restricted_now or not _accepts(after, login)",
+        "is_stale |= is_restricted_now or not _accepts(after, login.password_hash)",
         "is_stale |= is_restricted_now",
         ("tests/features/acl/test_stale_logins.py",),
     ),

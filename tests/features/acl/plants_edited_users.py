@@ -54,6 +54,27 @@ PLANTS = (
         TESTS,
     ),
     Plant(
+        "edited users: saved files undo a later command",
+        "features/acl/edited_users.py",
+        " if is_saved else before",
+        " if False else before",
+        TESTS,
+    ),
+    Plant(
+        "edited users: a login with the removed password stays",
+        "features/acl/stale_logins.py",
+        "if _accepts(before, password_hash) and not",
+        "if False and not",
+        TESTS,
+    ),
+    Plant(
+        "edited users: the new password is wrong until the votes are in",
+        "features/acl/stale_denials.py",
+        "if self.expects_edit.current():",
+        "if False:",
+        TESTS,
+    ),
+    Plant(
         "edited users: the saved file is an edit at the next start",
         "features/acl/first_users.py",
         "        self._edits.note_saved(users)\n",

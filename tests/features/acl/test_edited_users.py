@@ -192,6 +192,65 @@ def test_saved_file_undoes_no_later_command(make_cluster: Maker, tmp_path: Path)
     assert ask(cluster, "ACL USERS") == [[b"app", b"default"]]
 
 
+def test_saved_files_of_all_nodes_undo_no_later_command(make_cluster: Maker, tmp_path: Path) -> None:
+    file = tmp_path / "users.acl"
+    file.write_text(f"user {APP}\n")
+    cluster = started(make_cluster, aclfile=str(file))
+    ask(cluster, "ACL SETUSER bob on >p")
+    for node in cluster.nodes.values():
+        assert node.client().ask("ACL SAVE") == [b"OK"]
+    assert ask(cluster, "ACL DELUSER bob") == [1]
+    assert ask(cluster, "ACL USERS") == [[b"app", b"default"]]
+    restart(cluster, aclfile=str(file))
+    assert ask(cluster, "ACL USERS") == [[b"app", b"default"]]
+
+
+def test_edit_closes_the_logins_of_the_password_that_it_removes(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, users=f"{APP} >new")
+    restart(cluster, "node2", users=NEW_APP)
+    clients = {
+        (name, password): cluster.nodes[name].client().send(f"AUTH app {password}", "GET k")
+        for name in ("node1", "node2")
+        for password in ("old", "new")
+    }
+    cluster.advance(500)
+    assert all(each.take() == [b"OK", None] for each in clients.values())
+    restart(cluster, "node3", users=NEW_APP)
+    closed = [key for key, each in clients.items() if each.transport.aborted]
+    assert closed == [("node1", "old"), ("node2", "old")]
+
+
+def test_edit_closes_no_login_of_a_password_that_a_command_has_removed(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, users=APP)
+    client = cluster.leader().client().send("AUTH app old", "ACL SETUSER app resetpass >new")
+    cluster.advance(500)
+    restart(cluster, "node2", "node3", users=f"{APP} -del")
+    assert str(client.ask("DEL k")[-1]).startswith("-NOPERM")
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_new_password_is_never_wrong_after_a_restart_of_all_nodes(make_cluster: Maker, size: int) -> None:
+    cluster = started(make_cluster, size, users=APP)
+    for node in cluster.nodes.values():
+        node.client().send("SAVE")
+    cluster.advance(1_000)
+    cluster.server = {"users": NEW_APP}
+    for name in cluster.names:
+        cluster.crash(name)
+    cluster.boot()
+    clients = []
+    assert cluster.nodes["node1"].features.authorizer.accounts.accepts(b"app", b"old")
+    while not cluster.nodes["node1"].features.authorizer.accounts.accepts(b"app", b"new"):
+        for node in cluster.nodes.values():
+            clients.append([node.client().send(f"AUTH app {each}") for each in ("old", "new")])
+        cluster.advance(50)
+    cluster.advance(500)
+    for old, new in clients:
+        assert old.transport.aborted or old.take() != [b"OK"]
+        (reply,) = new.take()
+        assert not str(reply).startswith("-WRONGPASS")
+
+
 def test_adoption_does_not_overwrite_a_command_that_came_first() -> None:
     local = Local()
     local.do("ACL SETUSER app on >newer")
@@ -245,6 +304,15 @@ def test_upgrade_changes_no_user(make_cluster: Maker, held: list[bool]) -> None:
     assert valid(cluster, "app", "old", "new") == ["new"]
     users, _, denied = ask(cluster, "ACL USERS", "AUTH app new", "DEL k")
     assert (users, str(denied)[:7]) == ([b"app", b"default"], "-NOPERM")
+
+
+def test_password_change_that_began_at_a_held_level(make_cluster: Maker, held: list[bool]) -> None:
+    cluster = started(make_cluster, users=APP)
+    restart(cluster, users=f"{APP} >new")
+    held.clear()
+    restart(cluster, users=f"{APP} >new")
+    restart(cluster, users=NEW_APP)
+    assert valid(cluster, "app", "old", "new") == ["new"]
 
 
 # -- a restore

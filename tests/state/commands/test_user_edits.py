@@ -26,6 +26,8 @@ def user(rules: str) -> User:
         (">a", ">b", ">c", ">c"),
         (">a", "resetpass >b", ">a >c", ">b >c"),
         (">a >b", "resetpass >c", ">b", ">c"),
+        (">a >b", "<b", ">b", ">b"),
+        (">a >b", "resetpass", ">b", ""),
         (">a", "nopass", ">b", ">b"),
         ("nopass", ">a", ">b", ">b"),
         (">a", "", "", ""),

@@ -189,7 +189,9 @@ def _merged_passwords(
 ) -> Allowed[bytes]:
     nopass, passwords = _merged(before, after, current)
     if after[1] and not (nopass or passwords):  # commands have replaced all that the settings still list
-        return False, _others(current[1], before[1])
+        # If the edit also removes the last password that works, nobody could log in any more. That happens
+        # when the edit that added the new password came before an upgrade was finished, and had no effect.
+        return False, _others(current[1], before[1]) or (after[1] if current[1] else ())
     return nopass, passwords
 
 
