@@ -21,8 +21,9 @@ from ironkv import exit_status
 from ironkv.cli.__main__ import main
 from ironkv.cli.online.connection_options import endpoints_from
 from ironkv.cli.parser import parse
-from ironkv.cli.production import authority, bundle, credentials, init, inventory
+from ironkv.cli.production import authority, bundle, credentials, init, inventory, node_file
 from ironkv.config import sources
+from ironkv.features.acl.acl_file import read_users
 from ironkv.storage.directory import replacing
 from ironkv.system import tls
 from tests.programs import OPENSSL
@@ -228,6 +229,20 @@ def test_removal_never_overwrites_an_edited_password(has_bundles: bool) -> None:
     run()
     assert run("--remove=node2") == 0
     assert (FOLDER / "admin.secret.old").read_text() == "the-only-one-that-works\n"
+
+
+def test_users_in_the_settings_are_added_or_continue_the_rules() -> None:
+    run(*NODES)
+    lines = f"app -keys\nreport on #{'a' * 64} +@read\n"
+    file = FOLDER / "settings.toml"
+    file.write_text(file.read_text().replace("[server]\n", f'[server]\nusers = """\n{lines}"""\n'))
+    assert run() == run() == 0
+    tree = tomllib.loads(bundle_of("node1")[bundle.SETTINGS].decode())
+    users = read_users(node_file.checked(tree, "node1"))
+    assert {*users} == {b"default", b"admin", b"app", b"backup", b"monitor", b"report"}
+    assert f"{node_file.USERS['app']} -keys\n" in tree["server"]["users"]
+    secrets = dict.fromkeys(node_file.SECRETS, "any")
+    assert node_file.own_settings(tree, "node1", NODES, secrets)["server"]["users"] == lines
 
 
 def test_archive_credentials(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:

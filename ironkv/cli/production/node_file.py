@@ -71,8 +71,7 @@ def node_settings(
 
     `old` has the former secrets that are still to be valid, by name (`passwords`).
 
-    Every node lists all machines, and none has `join`. A node founds a cluster only with the votes of all
-    nodes that it lists, so a replaced machine cannot found a second cluster while another machine has data.
+    Every node lists all machines, and none has `join`, so no bundle depends on one other machine.
     """
     given = checked(own, OWN_SETTINGS)
     for key in _NEEDED:
@@ -80,12 +79,37 @@ def node_settings(
             raise WrongUsage(f"{OWN_SETTINGS} must set {key}, and not to 0")
     fixed = _fixed_settings(given, host, hosts, secrets, old)
     for key in (*fixed, "cluster.join", "cluster.secret_file"):
-        if value_at(own, tuple(key.split("."))) is not None:
+        if key != "server.users" and value_at(own, tuple(key.split("."))) is not None:
             raise WrongUsage(f"{OWN_SETTINGS} must not set {key}, which `ironkv init` decides")
     tree = nest({"http.bind": "::"})
     merge(tree, own)
     merge(tree, nest(fixed))
+    tree["server"]["users"] = _with_own_users(tree["server"]["users"], given.server.users)
     return tree
+
+
+def _with_own_users(fixed: str, own: str) -> str:
+    """Add the operator's users. A line for one of `USERS` continues that user's rules."""
+    lines = fixed.splitlines()
+    for line in map(str.strip, own.splitlines()):
+        name, *rules = line.split(maxsplit=1) or [""]
+        if name in USERS:
+            lines[[*USERS].index(name)] += "".join(f" {each}" for each in rules)
+        elif name:
+            lines.append(line)
+    return "".join(f"{line}\n" for line in lines)
+
+
+def _own_users(users: str) -> str:
+    """Return what `_with_own_users` has added."""
+    own = []
+    for line in users.splitlines():
+        name = line.partition(" ")[0]
+        if name not in USERS:
+            own.append(line)
+        elif added := line.partition(USERS[name])[2]:
+            own.append(name + added)
+    return "".join(f"{line}\n" for line in own)
 
 
 def own_settings(tree: Tree, host: str, hosts: Sequence[str], secrets: Mapping[str, str]) -> Tree:
@@ -95,6 +119,8 @@ def own_settings(tree: Tree, host: str, hosts: Sequence[str], secrets: Mapping[s
         name: {key: value for key, value in section.items() if f"{name}.{key}" not in fixed}
         for name, section in tree.items()
     }
+    if users := _own_users(tree["server"]["users"]):
+        sections["server"]["users"] = users
     return {name: section for name, section in sections.items() if section}
 
 

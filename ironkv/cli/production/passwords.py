@@ -70,7 +70,7 @@ def edits(installed: Mapping[str, bytes], secrets: Mapping[str, str]) -> dict[st
     found = {name: str(value_at(tree, tuple(key.split(".")))) for name, (key, _) in IN_SETTINGS.items()}
     old = {name: value for name, value in found.items() if value != secrets[name]}
     for user, hashed in re.findall(r"^(\S+) on #(\w+)", tree["server"]["users"], re.MULTILINE):
-        if hashed != password_hash(secrets[user]):
+        if user in USERS and hashed != password_hash(secrets[user]):
             old[user] = installed[ADMIN_SECRET].decode().strip() if user == ADMIN else f"#{hashed}"
     return old
 
