@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast
 
 from ironkv.errors import NotAvailable
-from ironkv.replication.leadership.redirects import READ_ONLY_REPLICA
+from ironkv.replication.leadership.redirects import is_redirect
 from ironkv.server.connection import Connection
 from ironkv.state.commands.table import TABLE, Route
 from ironkv.system.hangup import ClosedTransport
@@ -48,7 +48,7 @@ class ConsoleClient(Connection):
 
     def answer(self, reply: Reply) -> int:
         """Append a reply. A redirect is not counted as an error, because the console follows it."""
-        if type(reply) is NotAvailable and str(reply).startswith(("NOTLEADER ", "MOVED ", READ_ONLY_REPLICA)):
+        if type(reply) is NotAvailable and is_redirect(reply):
             redirect = self.server.group.redirects.for_client(reply, self.is_tls)
             self.answer_encoded(b"-%b\r\n" % str(redirect).encode())
             return 0

@@ -12,7 +12,7 @@ import pytest
 
 from tests.cli.ports import port_for_a_cluster
 from tests.cluster.limited_node import FULL_FLUSHES, MACOS
-from tests.test_examples import BLOCK, PAGES, ROOT, Terminal
+from tests.test_examples import BLOCK, PAGES, ROOT, Terminal, text_of
 from tools.docs.recording import with_first_port
 
 SITE_CUSTOMIZE = f"""
@@ -68,6 +68,6 @@ def test_scripts_and_first_pages_need_neither_gnu_tools_nor_bash_4() -> None:
     scripts = [ROOT / "start_cluster.sh", *filter(Path.is_file, (ROOT / "tools").iterdir())]
     scripts.remove(ROOT / "tools" / "kubernetes-test")  # it runs a kubelet, and so needs Linux
     texts = [script.read_text() for script in scripts]
-    texts += [block for page in PAGES for _, _, block in BLOCK.findall((ROOT / page).read_text())]
+    texts += [block for page in PAGES for _, _, block in BLOCK.findall(text_of(page))]
     lines = "\n".join(texts).splitlines()
     assert [line for line in lines if re.search(f"{NEWER_BASH}|{GNU_ONLY}", line)] == []

@@ -649,7 +649,7 @@ def test_start_does_not_repeat_a_report(
         lifecycle, "time", SimpleNamespace(sleep=pauses.append, monotonic=lambda: sum(pauses))
     )
     stuck: Any = Loading(*[10] * 1000)
-    assert not lifecycle.wait_for_leader(stuck, [stuck])
+    assert not lifecycle.wait_for_leader(stuck, [stuck], Path("unused"))
     assert capsys.readouterr().out.count("node1 is") == 1
 
 
@@ -662,7 +662,7 @@ def test_start_waits_while_a_node_loads_and_reports_it(
     monkeypatch.setattr(lifecycle, "START_TIMEOUT", 0.3)
     monkeypatch.setattr(lifecycle, "REPORT_INTERVAL", 0.2)
     slow: Any = Loading(*range(1, 10), *[10] * 50)
-    assert not lifecycle.wait_for_leader(slow, [slow])
+    assert not lifecycle.wait_for_leader(slow, [slow], Path("unused"))
     out = capsys.readouterr().out
     assert re.search(r"node1 is loading, \d %, 9 s left", out)
     assert 40 < len(list(slow.percents)) < 50, "it waits for progress, and gives up soon without any"

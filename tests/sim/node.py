@@ -111,15 +111,12 @@ class Node:
             self.disk.members((index, members)),
             self.clock() - self.rate * (self.cluster.now - self.crashed_at),
         )
-        if self.core.is_blank and not any(node.has_had_log for node in self.cluster.nodes.values()):
+        if self.core.is_blank and not self.cluster.checks.rules[0]:
+            # The operator repeats the command until it has succeeded, which takes a committed first entry.
             self.core.found(inf)
         self.cluster.tell(f"{self.name} starts, term {self.core.term} log {self.disk.last_index}")
         self.cluster.connections(self.name, up=True)
         self.work()
-
-    @property
-    def has_had_log(self) -> bool:
-        return any(disk.last_index for disk in (self.disk, *self.lost))
 
     def crash(self) -> None:
         self.cluster.tell(f"{self.name} crashes")

@@ -8,6 +8,7 @@ from typing import Final
 
 from ironkv.admin.client.access import Access, Unreachable
 from ironkv.admin.client.connection import ErrorReply, mapped, maps
+from ironkv.admin.client.outcomes import Outcome, outcome_of
 
 ANSWER_S: Final = 60.0
 """Seconds to wait for a reply. The node may have to ask an object store first."""
@@ -32,12 +33,8 @@ def found(access: Access, patience_s: float, *, force: bool = False) -> bool:
                 "the nodes have elected no leader: one of them may know the cluster, or list other nodes in "
                 "its settings. See `ironkv doctor`"
             )
-        except Unreachable as error:
-            if error.login_reply is not None:
-                raise
-            problem = error
-        except ErrorReply as error:
-            if error.code not in ("TRYAGAIN", "LOADING"):
+        except (Unreachable, ErrorReply) as error:
+            if outcome_of(error) is not Outcome.NOTHING_DONE:
                 raise
             problem = error
         if time.monotonic() > deadline:

@@ -24,7 +24,7 @@ from ironkv.admin.client.connection import (
     info,
     info_of_loading,
 )
-from ironkv.admin.client.outcomes import is_rejected_login
+from ironkv.admin.client.outcomes import Outcome, is_rejected_login, outcome_of
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.system.progress import progress_of
 from ironkv.system.tls import load_authorities, load_certificate
@@ -318,7 +318,7 @@ class Node(BackgroundProgram):
         except OSError:
             pass
         except ErrorReply as error:
-            if error.code not in ("TRYAGAIN", "LOADING"):
+            if outcome_of(error) is not Outcome.NOTHING_DONE:
                 raise
 
     def has_foreign_server(self, facts: Facts | None) -> bool:

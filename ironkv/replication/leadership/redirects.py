@@ -25,6 +25,11 @@ READ_ONLY_REPLICA: Final = "READONLY You can't write against a read only replica
 _ADDRESS: Final = re.compile(r"(?:MOVED \d+|REDIRECT|NOTLEADER not leader: the leader is \S+ at) (\S+):(\d+)")
 
 
+def is_redirect(error: NotAvailable) -> bool:
+    """Return whether an error sends the client to the leader."""
+    return str(error) == READ_ONLY_REPLICA or _ADDRESS.match(str(error)) is not None
+
+
 class Redirects:
     """Errors with the leader's address. `leader` returns the leader as far as this node knows."""
 
