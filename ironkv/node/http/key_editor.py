@@ -42,6 +42,11 @@ IN_LIST: Final = b"""-- IronKV console: find a list element that may have moved,
 local key, value, index, old_length = KEYS[1], ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3])
 local is_unique, is_removal, new = ARGV[4] == '1', ARGV[5] == '1', ARGV[6]
 local function holds(at) return at >= 0 and redis.call('LINDEX', key, at) == value end
+local function is_neighbour(at)
+  local found = at >= 0 and redis.call('LINDEX', key, at)
+  found = found and string.sub(found, 1, 1024)
+  return found == ARGV[7] or found == ARGV[8]
+end
 local function is_run(first, last)
   if last - first > 1000 then return false end
   for _, each in ipairs(redis.call('LRANGE', key, first, last)) do
@@ -62,9 +67,11 @@ if stayed and moved then
   end
 elseif length > old_length and (stayed or moved) then
   at = stayed and index or shifted
-elseif is_unique then
+else
   local found = redis.call('LPOS', key, value, 'COUNT', 2)
-  if #found == 1 then at = found[1] end
+  if #found == 1 and (is_unique or is_neighbour(found[1] - 1) or is_neighbour(found[1] + 1)) then
+    at = found[1]
+  end
 end
 if not at then return false end
 redis.call('LSET', key, at, new)
@@ -74,8 +81,9 @@ return 1
 """Lua script that edits an element of the list KEYS[1], or returns null if it cannot identify the element.
 
 Producers and workers shift a queue all the time, so an index alone identifies nothing. If the list has grown,
-the element must have kept its distance to one end. Otherwise its value must be unique. Among equal neighbours
-it does not matter which one is removed.
+the element must have kept its distance to one end. Otherwise its value must be unique. If the page showed
+only a part of the list, the element must also have kept a neighbour, because a twin may have been elsewhere.
+Among equal neighbours it does not matter which one is removed.
 """
 IN_SET: Final = b"""-- IronKV console: replace the member ARGV[1] by ARGV[2].
 if redis.call('SISMEMBER', KEYS[1], ARGV[1]) == 0 then return false end
@@ -111,7 +119,9 @@ class Element(Struct):
     list_length: Annotated[int, Meta(ge=0, lt=1 << 40)] = 0
     """Length of the list when the page showed this element; 0 if the element must still have its index."""
     is_unique: bool = False
-    """Whether the page showed no other element of the list with this value."""
+    """Whether the page showed the whole list, and no other element with this value."""
+    neighbours: Annotated[Words, Meta(max_length=2)] = []
+    """First 1,024 bytes of the elements next to this one, if the page showed no other one with this value."""
 
 
 class Create(Struct, tag="create", tag_field="do"):
@@ -222,7 +232,7 @@ def _in_list(key: bytes, old: Element, new: bytes, *, is_removal: bool) -> Words
     if not re.fullmatch(rb"-?[0-9]{1,12}", old.name):
         raise Conflict("the index of a list element must be an integer")
     numbers = [b"%d" % each for each in (old.list_length, old.is_unique, is_removal)]
-    return [b"EVAL", IN_LIST, b"1", key, old.value, old.name, *numbers, new]
+    return [b"EVAL", IN_LIST, b"1", key, old.value, old.name, *numbers, new, *old.neighbours]
 
 
 def _adding(kind: str, new: Element, *, at_head: bool = False) -> Words:

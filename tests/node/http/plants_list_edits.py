@@ -8,8 +8,8 @@ PLANTS = (
     Plant(
         "moving list: the console removes the twin of a job that a worker has taken",
         "node/http/key_editor.py",
-        "elseif is_unique then",
-        "else",
+        " and (is_unique or is_neighbour(found[1] - 1) or is_neighbour(found[1] + 1))",
+        "",
         TESTS,
     ),
     Plant(

@@ -73,6 +73,26 @@ def test_dialog_shows_the_new_state_after_a_conflict(page: Page, node: Node, cli
     assert client.call("GET", "text") == b"mine"
 
 
+def test_twin_beyond_the_page_is_not_taken_for_a_job(page: Page, node: Node, client: Client) -> None:
+    client.call("RPUSH", "jobs", "user7", *(f"x{number}." for number in range(500)), "user7")
+    page.log_in(url(node, "/keys#key=jobs"), TOKEN)
+    click_in_row(page, "x3.", "Remove element")
+    client.pipeline([["LPOP", "jobs"], ["RPUSH", "jobs", "new"]])
+    confirm(page)
+    assert client.call("LPOS", "jobs", "x3.") is None
+
+    client.call("LPUSH", "jobs", "user7")
+    page.log_in(url(node, "/keys#key=jobs"), TOKEN)
+    click_in_row(page, "user7", "Remove element")
+    client.call("LPOP", "jobs")
+    refused(page, "has changed")
+    page.find("#news", "x0.")
+    held = "new KeyboardEvent('keydown', {key: 'Enter', ctrlKey: true, repeat: true, bubbles: true})"
+    page.find("dialog [value=yes]", then=f"it.dispatchEvent({held}); window.isSent = it.disabled")
+    assert not page.look("isSent")
+    assert client.call("LLEN", "jobs") == 501
+
+
 def test_list_of_celery_begins_with_its_next_job(page: Page, node: Node, client: Client) -> None:
     with Celery(broker=node.url, set_as_current=False) as app:
         ids = [app.send_task(f"shop.task{number}", [number]).id for number in range(3)]

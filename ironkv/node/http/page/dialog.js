@@ -48,10 +48,15 @@ export function openDialog({ title, body, action, submit, danger = false, wide =
     }
     setWaiting(false);
   };
-  const onkeydown = (event) => submit && event.key === "Enter" && (event.ctrlKey || event.metaKey) && form.requestSubmit();
+  const onkeydown = (event) => {
+    const isShortcut = event.ctrlKey || event.metaKey;
+    if (!submit || event.key !== "Enter" || (event.target.tagName === "TEXTAREA" && !isShortcut)) return;
+    if (event.repeat) event.preventDefault(); // a held key must not accept the new state unseen either
+    else if (isShortcut) form.requestSubmit();
+  };
   const cancel = make("button", { type: "button", value: "no", onclick: close }, "Cancel");
   const corner = iconButton("close", "Close", close);
-  const form = make("form", { onsubmit: submit ? onsubmit : (event) => event.preventDefault(), onkeydown: (event) => void onkeydown(event) },
+  const form = make("form", { onsubmit: submit ? onsubmit : (event) => event.preventDefault(), onkeydown },
     make("h2", {}, make("span", {}, title), corner), body, error, submit ? make("menu", {}, note, cancel, confirm) : null);
   const oncancel = (event) => void (confirm.disabled && event.preventDefault()); // Escape, in a browser without `closedby`
   const dialog = make("dialog", { class: wide ? "wide" : "", oncancel, onclose: () => dialog.remove() }, form);

@@ -138,7 +138,13 @@ export class ValuePane {
     const { type, length } = this.value;
     const isUnique = ({ bytes }) => rows.filter(([other]) => other.bytes === bytes).length === 1;
     return rows.map(([first, second], row) => {
-      if (type === "list") return { name: `${this.indexOf(row)}`, value: first.bytes, list_length: length, is_unique: isUnique(first) };
+      if (type === "list") {
+        const near = isUnique(first) ? [rows[row - 1], rows[row + 1]].filter(Boolean) : [];
+        return {
+          name: `${this.indexOf(row)}`, value: first.bytes, list_length: length, is_unique: rows.length === length && isUnique(first),
+          neighbours: near.map(([{ bytes }]) => btoa(bytes.slice(0, 1024))),
+        };
+      }
       if (TEXT_TYPES.includes(type)) return { value: first.bytes };
       return ["hash", "zset"].includes(type) ? { name: first.bytes, value: second?.bytes } : { name: first.bytes };
     });
