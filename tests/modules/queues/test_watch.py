@@ -109,6 +109,21 @@ def test_ages_survive_a_failover_and_are_lower_bounds_after_a_restart_of_all_nod
     assert (row["waiting"], row["unmoved_s"] < 25, row["unmoved_is_minimum"]) == (1, True, True)
 
 
+def test_a_node_that_leads_right_after_its_restart_has_the_table(cluster):
+    client = cluster.leader().client()
+    declare_celery(client)
+    client.ask("LPUSH celery job")
+    cluster.advance(MINUTE)
+    for _ in range(5):
+        restarted = cluster.followers()[0].id
+        cluster.crash(restarted)
+        cluster.boot(restarted).advance(100)
+        cluster.leader().client().send(f"RAFT TRANSFER {restarted}")
+        cluster.advance(21 * SECOND)
+        assert cluster.leader().id == restarted
+        assert table(cluster.leader())["celery"]["unmoved_s"] >= 60
+
+
 @pytest.mark.parametrize(
     ("command", "end"),
     [
@@ -136,7 +151,7 @@ def test_a_key_for_which_a_worker_waits_is_a_queue_even_after_that_worker_has_di
 
 def test_a_worker_that_is_mostly_busy_reveals_its_queue(single):
     for _ in range(8):
-        worker = single.leader().client().send("BRPOP huey.redis.app printer:mutex 0")
+        worker = single.leader().client().send("BRPOP huey.redis.app printer:mutex gpu:pool 0")
         single.advance(5 * SECOND)
         worker.vanish()
         single.advance(20 * SECOND)
@@ -244,6 +259,25 @@ def test_the_growth_follows_from_the_size_of_new_jobs(single, client, declare, p
         single.advance(30 * SECOND)
     growth = int(fields(single.leader(), "health")["queues_growth_bytes_per_s"])
     assert later // 30 <= growth <= (later + 1000) // 30
+
+
+def test_the_lag_of_a_capped_stream_fills_no_memory(single, client):
+    def add(count):
+        client.ask(*[f"XADD events MAXLEN 300 * data {'x' * 1000}"] * count)
+
+    add(300)
+    client.ask("XGROUP CREATE events slow $")
+    for _ in range(13):
+        add(20)
+        single.advance(MINUTE)
+    assert int(fields(single.leader(), "health")["queues_growth_bytes_per_s"]) < 20  # its lag has 330
+
+
+def test_a_retried_job_of_bullmq_has_not_waited_since_its_creation(single, client):
+    client.ask("HSET bull:q:meta version bullmq:6.0.0", "LPUSH bull:q:wait 1")
+    client.ask(f"HSET bull:q:1 timestamp {single.leader().group.leader_time_ms() - 60 * MINUTE} ats 1")
+    single.advance(25 * SECOND)
+    assert table(single.leader())["q"]["oldest_s"] < 30
 
 
 LOOK_ALIKES = (

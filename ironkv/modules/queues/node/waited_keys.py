@@ -28,7 +28,7 @@ ALIKE_MAX: Final = 16
 KEYS_MAX: Final = 20_000
 """Maximum keys with blocked clients that one round examines."""
 _NO_QUEUE: Final = re.compile(
-    rb"\x06\x16|\d{6}|(?<![a-z])(?:lock|mutex|semaphore|reply|signal)(?![a-z])", re.IGNORECASE
+    rb"\x06\x16|\d{6}|(?<![a-z])(?:lock|mutex|semaphore|tokens|pool|reply|signal)(?![a-z])", re.IGNORECASE
 )
 _NUMBER: Final = re.compile(rb"[0-9a-f]*[0-9][0-9a-f]*", re.IGNORECASE)
 

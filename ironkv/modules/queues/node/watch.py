@@ -18,7 +18,7 @@ from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.modules.queues.node.waited_keys import WaitedKeys
 from ironkv.modules.queues.state.search import QueueSearch
 from ironkv.modules.queues.state.table import urgency
-from ironkv.modules.queues.state.tracking import TrackedQueue, track
+from ironkv.modules.queues.state.tracking import PERIOD_MS, TrackedQueue, extended, period_ends, track
 from ironkv.modules.queues.state.view import QUEUES_MAX, Place, View
 from ironkv.replication.peers.channel import PeerMessage
 from ironkv.server.feature import Feature
@@ -54,13 +54,15 @@ class SampledQueues(msgspec.Struct):
     growth_bytes_per_s: int = 0
     fastest: str = ""
     """Title of the queue whose memory grows fastest."""
+    memory: list[int | None] = []
+    """Bytes of all keys at the last round of each minute, oldest first."""
 
 
 _unpack_sampled: Final = unpacker_of(SampledQueues)
 
 
 class ToldQueues(PeerMessage, tag=115):
-    """The leader's `SampledQueues`, in MessagePack."""
+    """A `SampledQueues`, in MessagePack."""
 
     packed: bytes
 
@@ -108,7 +110,8 @@ class QueueWatch(Feature):
         self.cpu_s = 0.0
         self.step_max_s = 0.0
         """CPU time of all steps so far, and of the longest one."""
-        self.group.channel.on(ToldQueues, self._on_message)
+        self.group.channel.on(ToldQueues, self._on_message, while_loading=True)
+        self.group.events.peer_connected.subscribe(self._tell)
         self.group.cron.every(0, self._work)
 
     @property
@@ -195,6 +198,8 @@ class QueueWatch(Feature):
         result.queues.sort(key=lambda each: urgency(each.row))
         del result.queues[QUEUES_MAX:]
         result.sampled_ms = self.group.leader_time_ms()
+        yield
+        self._limit_growth(result)
         self._adopt(result)
         if not (known or result.queues):  # a cluster without queues sends no messages
             return
@@ -203,15 +208,31 @@ class QueueWatch(Feature):
         for peer in self.group.reachable():
             self.group.channel.send(peer, message)
 
+    def _limit_growth(self, result: SampledQueues) -> None:
+        """Lower the estimated growth to that of all keys. The lag of a capped stream takes no memory."""
+        last = self._sampled
+        result.memory = extended(
+            last.memory, last.sampled_ms, result.sampled_ms, self.keyspace.settled_bytes()
+        )
+        ends = period_ends(result.memory)
+        grown = max(ends[-1] - ends[0], 0) if ends else 0
+        result.growth_bytes_per_s = min(result.growth_bytes_per_s, grown * 1000 // (2 * PERIOD_MS))
+
     def _in_order(self, places: Collection[Place]) -> Iterator[Place]:
         """Yield these queues, and then those that the search has found in the meantime."""
         yield from sorted(places, key=lambda each: each.kind in _WAITED_KINDS)
         yield from [each for each in self._found if each not in places]
 
+    def _tell(self, peer: str) -> None:
+        """Send the table to a node that has restarted, because it may lead before the next round ends."""
+        if (sampled := self.current) is not None and sampled.queues:
+            self.group.channel.send(peer, ToldQueues(pack_fast(sampled)))
+
     def _on_message(self, peer: str, told: ToldQueues) -> None:
-        if peer == self.group.leader():
-            with suppress(ValueError, Mismatch):  # of a later version, and not worth Raft's connection
-                self._adopt(_unpack_sampled(told.packed))
+        with suppress(ValueError, Mismatch):  # of a later version, and not worth Raft's connection
+            sampled = _unpack_sampled(told.packed)
+            if peer == self.group.leader() or sampled.sampled_ms > self._sampled.sampled_ms:
+                self._adopt(sampled)
 
     def _adopt(self, sampled: SampledQueues) -> None:
         self._sampled = sampled

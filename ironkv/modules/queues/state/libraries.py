@@ -136,6 +136,7 @@ def _sample_rq(view: View, place: Place) -> Sample | None:
     names = view.members(b"%bworkers:%b" % (prefix, place.name), WORKERS_MAX + 1)
     workers = [each for name in names if (each := view.fields(name)) and b"death" not in each]
     # A killed worker's hash expires after 90 s if the worker was busy, but after 8 minutes if it was idle.
+    # That of a busy SimpleWorker expires a minute after the job's timeout.
     others = [each for each in workers if each.get(b"state") != b"busy"]
     recent = sum(view.now_ms - (_iso_ms(each.get(b"last_heartbeat")) or 0) < ALIVE_MS for each in others)
     busy = len(workers) - len(others)
@@ -245,8 +246,9 @@ def _sample_bullmq(view: View, place: Place) -> Sample | None:
             sample.job_bytes = view.bytes_each(sample.key) + view.bytes_of(base + newest)
             job = view.fields(base + ids[0])
             # The time of a job's creation says nothing about its wait after a delay, a retry or its children.
-            if b"processedOn" not in job and b'"delay"' not in (job.get(b"opts") or b""):
-                is_parent = view.has(b"%b%b:processed" % (base, ids[0]))
+            has_run = b"processedOn" in job or b"ats" in job  # `ats` counts the attempts that were started
+            if not has_run and b'"delay"' not in (job.get(b"opts") or b""):
+                is_parent = any(view.has(base + ids[0] + each) for each in (b":processed", b":failed"))
                 sample.queued_ms = None if is_parent else _number(job.get(b"timestamp"))
         waiting += length - len(first) + len(ids)
         heads.append(fingerprint(ids))

@@ -89,6 +89,8 @@ def _search_slot(
 def _examine(
     database: Database, values: dict[bytes, Value], keys: list[bytes]
 ) -> Generator[Place | None, None, bool]:
+    if max(map(len, keys), default=0) > NAME_MAX:  # searching huge names would take long
+        keys = [key for key in keys if len(key) <= NAME_MAX]
     joined = b"\n".join([*keys, b""])
     hits = [key for marker in _MARKERS if marker in joined for key in keys if marker in key + b"\n"]
     if Stream in map(type, values.values() if len(keys) == len(values) else map(values.get, keys)):

@@ -44,15 +44,21 @@ class TrackedQueue(Struct, array_like=True, gc=False):
 
     def growth_bytes_per_s(self) -> int:
         """Return the lower of the backlog's growth rates in the last two periods, or 0."""
-        points = self.history[-2 - 2 * GROWTH_POINTS : -1 : GROWTH_POINTS]  # this minute is not over yet
-        if len(self.history) < 2 + 2 * GROWTH_POINTS or None in points:
+        if not (points := period_ends(self.history)):
             return 0
-        jobs = min((later or 0) - (earlier or 0) for earlier, later in pairwise(points))
-        if (self.row.waiting or 0) < (points[1] or 0):  # the backlog has just been worked off or purged
+        jobs = min(later - earlier for earlier, later in pairwise(points))
+        if (self.row.waiting or 0) < points[1]:  # the backlog has just been worked off or purged
             return 0
         # The lower of two averages, so that one huge job does not stand for all.
         job_bytes = min((total // count for total, count in self.sizes[:-1] if count), default=0)
         return max(jobs, 0) * job_bytes * 1000 // PERIOD_MS
+
+
+def period_ends(history: list[int | None]) -> list[int]:
+    """Return the three values that enclose the last two periods, or none if one of them is unknown."""
+    points = history[-2 - 2 * GROWTH_POINTS : -1 : GROWTH_POINTS]  # this minute is not over yet
+    known = [each for each in points if each is not None]
+    return known if len(known) == 3 else []
 
 
 def track(view: View, place: Place, before: TrackedQueue | None) -> TrackedQueue | None:
@@ -76,7 +82,7 @@ def track(view: View, place: Place, before: TrackedQueue | None) -> TrackedQueue
     row.unmoved_is_minimum = before is None
     if before is not None:
         new.last_taken = sample.last_taken or before.last_taken
-        new.history = _extended(before, now_ms, sample.waiting)
+        new.history = extended(before.history, before.sampled_ms, now_ms, sample.waiting)
         new.sizes = _sizes(before, now_ms, sample)
         if _is_unmoved(before, sample):
             new.moved_ms = min(before.moved_ms, now_ms)
@@ -112,11 +118,12 @@ def _is_unmoved(before: TrackedQueue, sample: Sample) -> bool:
     return all(old in (0, new) for old, new in zip(before.heads, sample.heads, strict=False))
 
 
-def _extended(before: TrackedQueue, now_ms: int, waiting: int | None) -> list[int | None]:
-    minutes = min(now_ms // POINT_MS - before.sampled_ms // POINT_MS, HISTORY_POINTS)
+def extended(history: list[int | None], sampled_ms: int, now_ms: int, value: int | None) -> list[int | None]:
+    """Return a history, whose last value is from `sampled_ms`, with `value` for the present minute."""
+    minutes = min(now_ms // POINT_MS - sampled_ms // POINT_MS, HISTORY_POINTS)
     if minutes <= 0:
-        return [*before.history[:-1], waiting]
-    return [*before.history, *[None] * (minutes - 1), waiting][-HISTORY_POINTS:]
+        return [*history[:-1], value]
+    return [*history, *[None] * (minutes - 1), value][-HISTORY_POINTS:]
 
 
 def _sizes(before: TrackedQueue, now_ms: int, sample: Sample) -> list[tuple[int, int]]:
