@@ -19,3 +19,8 @@ def test_estimate_begins_again_with_the_work(
         for done in (0.0, 0.5, 1.0, 0.0, 0.5):
             report("waiting", done)
     assert capsys.readouterr().err.endswith("waiting, 50%, 10 s left\n")
+
+
+def test_a_name_with_colons_is_no_emoji(capsys):
+    output.out.print("the queue shop:email:jobs")
+    assert "shop:email:jobs" in capsys.readouterr().out
