@@ -112,6 +112,11 @@ def test_no_rule_cancels_the_password_in_a_variable(rules):
     assert (user.nopass, len(user.passwords)) == (False, 1)
 
 
+def test_a_blank_previous_password_is_refused():
+    with pytest.raises(ConfigError, match="only white space"):
+        load([], {"IRONKV_SERVER_REQUIREPASS": "pw", "IRONKV_SERVER_PREVIOUS_REQUIREPASS": " "})
+
+
 def test_the_password_in_a_variable_replaces_the_one_that_acl_save_has_written():
     Path("users.acl").write_text(f"user shop on #{hashlib.sha256(b'leaked').hexdigest()}\n")
     users = read_users(load(["--aclfile", "users.acl"], {"IRONKV_USER_PASSWORD_SHOP": "new"}))
@@ -192,6 +197,8 @@ def test_a_tilde_is_the_home_directory(key, home):
     for settings in (of_file(f'{key} = "~/x"'), load([f"--{key}=~/x"], {}), load([], {variable(key): "~/x"})):
         assert settings.value(key) == f"{home}/x"
     Path("~").mkdir()
+    assert of_file(f'{key} = "~/x"').value(key) == f"{home}/x", "nobody should have to type `rm -r ~`"
+    Path("~/data").mkdir()
     with pytest.raises(ConfigError, match=f"write either {home.parent}/~/x or {home}/x"):
         of_file(f'{key} = "~/x"')
 

@@ -123,6 +123,9 @@ def expanded(path: str, base: str | Path = "") -> str:
             raise InputError(f"begins with {first}, but {why}: write the full path")
         return home
     if home != path:
+        with contextlib.suppress(OSError):
+            if not os.listdir(literal):  # the data was moved out, and `rm -r ~` would be dangerous advice
+                return home
         raise InputError(
             f"is ambiguous, because {os.path.abspath(literal)} exists, and may hold your data: write either "
             f"{os.path.abspath(os.path.join(base, path))} or {home}"
