@@ -249,8 +249,8 @@ PLANTS = (
     Plant(
         "the proxy keeps the TLS link of a client that has left during a pause",
         "proxy/client/group_sender.py",
-        "if may_have_left or not",
-        "if not",
+        "elif may_have_left:",
+        "elif False:",
         REFUSALS,
     ),
     Plant(

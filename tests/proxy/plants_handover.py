@@ -5,6 +5,7 @@ from tests.mutation.plant import Plant
 PASSAGE = "proxy/client/passage.py"
 BACKEND = "proxy/client/backend.py"
 TESTS = ("tests/proxy/test_handover.py",)
+POPS = ("tests/proxy/test_interrupted_pops.py",)
 
 PLANTS = (
     Plant(
@@ -17,9 +18,23 @@ PLANTS = (
     Plant(
         "passed clients: a pop without a session is interrupted",
         BACKEND,
-        "return self._group is None or bool(self._group.session)",
-        "return True",
+        "(bool(self._group.session) and self._can_end_requests)",
+        "self._can_end_requests",
         TESTS,
+    ),
+    Plant(
+        "passed clients: the link of a blocked pop is dropped with its reply",
+        BACKEND,
+        "if self.in_flight and self.may_have_written and self._can_end_requests:",
+        "if False:",
+        POPS,
+    ),
+    Plant(
+        "passed clients: a pop is interrupted although the node cannot withdraw it",
+        BACKEND,
+        "(bool(self._group.session) and self._can_end_requests)",
+        "bool(self._group.session)",
+        POPS,
     ),
     Plant(
         "passed clients: unsent output is left behind",

@@ -100,8 +100,12 @@ def test_a_blocked_pop_gets_one_element(proxy: VirtualProxy, app: Application, w
     producer = replacement.new.client()
     app.send("BLPOP jobs 0")
     if when == "reply is under way":
-        proxy.ends_to(leader_of(proxy))[-1].is_cut = True
+        link = proxy.ends_to(leader_of(proxy))[-1]
+        link.is_cut = True
         assert producer.ask("RPUSH jobs a b", "LLEN jobs") == [2, 1]
+        replacement.step()
+        link.is_cut = False
+        link.wake()
     elif when == "on the way":
         replacement.on_the_way = lambda: producer.ask("RPUSH jobs a b")
     replacement.finish()

@@ -160,7 +160,7 @@ class ProxyClient(ClientPart):
     def on_gathered(self) -> None:
         if self._queue.is_blocked and self._queue.is_amid_pipeline and self._socket.partial is None:
             # The next link asks for the outcome, and sends the command again with the time that is left.
-            self._backends.current.drop_link()
+            self._backends.current.interrupt()
         self.advance()
 
     def close(self, last: bytes = b"") -> None:

@@ -41,9 +41,8 @@ class Passage(ClientPart):
             return False
         current = self._backends.current
         if self._queue.is_blocked and current.may_interrupt:
-            # A BLPOP may be taking an element at this moment. The next link asks for the outcome, so the
-            # client either gets that element from this proxy, or leaves with a request that has not happened.
-            current.drop_link()
+            # The client either gets its reply from this proxy, or leaves with a request that has not run.
+            current.interrupt()
         if self._socket.closing or not all(backend.is_quiet for backend in self._backends):
             return self._socket.closing
         client = self._client
