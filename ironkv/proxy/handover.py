@@ -57,12 +57,13 @@ class Handover:
             return
         waiting = [each for each in self._candidates() if each not in self._called]
         # Subscribers go last. A SUBSCRIBE that had to wait for new links could be overtaken by a write that
-        # the old proxy sends (`subscribe_order`).
-        waiting.sort(key=lambda each: each.is_subscriber)
+        # the old proxy sends (`subscribe_order`). So do the targets of CLIENT TRACKING REDIRECT: a client
+        # whose target has left must follow immediately, because only the new proxy can empty its cache.
+        waiting.sort(key=lambda each: each.has_subscribed or each.is_subscriber or each.is_target)
         for client in waiting[:AT_ONCE]:
             self._called.add(client)
             self._called_at = self._proxy.now
-            client.passage.send = self._send
+            client.passage.offer(self._send)
             self._proxy.guard(client, client.advance)
 
     def _send(self, socket: ClientSocket, passed: bytes) -> bool:
@@ -73,7 +74,7 @@ class Handover:
     def end(self, refusal: str = "") -> None:
         """Keep the remaining clients, and log why. `refusal` says why the new proxy takes no more."""
         for client in self._called:
-            client.passage.send = None
+            client.passage.offer(None)
         reasons = Counter[str]()
         for each in self._proxy.clients:
             if not isinstance(each, ProxyClient):

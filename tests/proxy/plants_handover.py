@@ -50,6 +50,13 @@ PLANTS = (
         "pass",
         TESTS,
     ),
+    Plant(
+        "passed clients: protected mode does not apply",
+        "proxy/client/client.py",
+        "client._keeper.is_passed = True",
+        "pass",
+        TESTS,
+    ),
     Plant("passed clients: the id changes", PASSAGE, "client.token = passed.token", "pass", TESTS),
     Plant(
         "passed clients: a timeout begins anew",

@@ -11,6 +11,7 @@ from ironkv.proxy.handover import AT_ONCE, PAUSE_MAX_S, may_continue
 from ironkv.resp.parser import LARGE_BULK, Parser
 from tests.modules.shards.node.conftest import shards  # noqa: F401
 from tests.modules.shards.node.virtual import Shards
+from tests.node.virtual import Cluster
 from tests.proxy.replacement import Replacement, replace
 from tests.proxy.sharded import RoutingProxy
 from tests.proxy.test_shards import Stage
@@ -164,6 +165,40 @@ def test_a_cache_is_emptied_and_tracked_again(proxy: VirtualProxy, app: Applicat
     assert target.take()[-1][-1] == [b"k"]
 
 
+@pytest.mark.parametrize("is_served", [False, True])
+def test_a_blocked_client_follows_its_target(proxy: VirtualProxy, app: Application, is_served: bool) -> None:
+    target = proxy.client()
+    (id_,) = target.ask("CLIENT ID")
+    target.ask("SUBSCRIBE __redis__:invalidate")
+    app.ask(f"CLIENT TRACKING ON REDIRECT {id_}", "BLPOP jobs 0")
+    replacement = Replacement(proxy)
+    producer = replacement.new.client()
+    if is_served:
+        replacement.on_the_way = lambda: producer.ask("RPUSH jobs a")
+    replacement.finish()
+    producer.ask("RPUSH jobs a")
+    assert app.take() == [[b"jobs", b"a"]]
+    assert target.take()[-1][-1] is None
+
+
+def test_a_former_subscriber_leaves_after_the_publishers(proxy: VirtualProxy, app: Application) -> None:
+    app.ask("SUBSCRIBE news", "UNSUBSCRIBE")
+    for _ in range(AT_ONCE):
+        proxy.client()
+    replacement = Replacement(proxy)
+    replacement.step()
+    assert [each.socket for each in proxy.proxy.clients] == [app.connection]
+
+
+def test_the_protected_mode_of_the_new_proxy_applies(cluster: Cluster) -> None:
+    old = VirtualProxy(cluster, protected_mode=False)
+    local, remote = old.client(), old.client("192.0.2.1")
+    assert remote.ask("SET k v") == [b"OK"]
+    Replacement(old, VirtualProxy(cluster, protected_mode=True)).finish()
+    assert remote.ask("FLUSHALL")[0].startswith("-DENIED")
+    assert local.ask("GET k") == [b"v"]
+
+
 def test_half_a_request_goes_along(proxy: VirtualProxy, app: Application) -> None:
     wire = encode([b"SET", b"k", b"v" * 2 * LARGE_BULK])
     app.raw(wire[:-1000])
@@ -274,3 +309,20 @@ def test_with_shards(shards: Shards) -> None:  # noqa: F811
     assert stage.ask("PUBLISH news 1", "RPUSH {a}jobs x", "EXEC")[-1] == [1, 1, 1]
     assert subscriber.take() == [[b"message", b"news", b"1"]]
     assert worker.take() == [[b"{a}jobs", b"x"]]
+
+
+@pytest.mark.extended
+def test_a_wait_at_several_shards_keeps_the_rest_of_its_timeout(shards: Shards) -> None:  # noqa: F811
+    stage = Stage(shards)
+    replacement = Replacement(stage.proxy, RoutingProxy(shards))
+    waiter = stage.proxy.client()
+    stage.ask("SET a 1", app=waiter)
+    began = stage.proxy.now()
+    waiter.send("WAIT 5 4000")
+    stage.proxy.cluster.advance(1500)
+    replacement.finish()
+    assert stage.proxy.now() - began < 3
+    stage.proxy.cluster.advance(1000 * (began + 3.9 - stage.proxy.now()))
+    assert waiter.take() == []
+    stage.proxy.cluster.advance(400)
+    assert [type(each) for each in waiter.take()] == [int]

@@ -53,6 +53,7 @@ class ProxyClient(ClientPart):
         "_passed",
         "_sender",
         "_size_check",
+        "has_subscribed",
         "passage",
     )
 
@@ -67,6 +68,8 @@ class ProxyClient(ClientPart):
         client = ClientContext(proxy, self, socket, state or ConnectionState(), queue or RequestQueue(socket))
         super().__init__(client)
         self._has_abandoned = False
+        self.has_subscribed = False
+        """Whether the client has probably been a subscriber, and so may become one again."""
         self._size_check = SizeCheck(client)
         self._is_scheduled = False
         self._invalidations = Invalidations(client)
@@ -84,6 +87,7 @@ class ProxyClient(ClientPart):
         """Create a client for a connection of the proxy that this one replaces."""
         client = cls(proxy, make_socket, passed.state)
         client._passed = passed
+        client._keeper.is_passed = True
         return client
 
     @classmethod
@@ -143,6 +147,10 @@ class ProxyClient(ClientPart):
     def is_subscriber(self) -> bool:
         return self._subscriptions.is_active or self._queue.is_subscribing
 
+    @property
+    def is_target(self) -> bool:
+        return self._client.is_target
+
     # -- opening and closing
 
     def on_open(self) -> None:
@@ -152,6 +160,7 @@ class ProxyClient(ClientPart):
         if self._passed is not None:
             self.passage.arrive(self._passed)
             self._passed = None
+            self.has_subscribed |= self.is_subscriber
         self.advance()
 
     def finish(self) -> None:
@@ -222,6 +231,7 @@ class ProxyClient(ClientPart):
         is_logged_in = self._state.is_logged_in
         may_subscribe = is_logged_in or self._keeper.expects_no_login
         if may_subscribe and has_subscribe(data) and not self._socket.closing:
+            self.has_subscribed = True
             self._queue.is_subscribing = is_logged_in
             self._queue.has_unparsed_subscribe = True
             # No limit covers the channels' names, so those of a client that may be a stranger are not kept.

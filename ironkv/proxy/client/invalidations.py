@@ -7,14 +7,24 @@ client. With CLIENT TRACKING REDIRECT, it sends them to another client instead, 
 from __future__ import annotations
 
 from ironkv.proxy import replies
-from ironkv.proxy.client.client_context import ClientPart
+from ironkv.proxy.client.client_context import ClientContext, ClientPart
 from ironkv.proxy.core import ServedClient
 
 
 class Invalidations(ClientPart):
     """Sends invalidations to one client, or to the client to which it has redirected them."""
 
-    __slots__ = ()
+    __slots__ = ("is_leaving",)
+
+    def __init__(self, client: ClientContext) -> None:
+        super().__init__(client)
+        self.is_leaving = False
+        """Whether the client is about to follow its target to a new proxy, which empties the cache."""
+
+    @property
+    def has_lost_target(self) -> bool:
+        """Whether the client's cache would stay stale, because nobody can be told to empty it."""
+        return self._state.tracking is not None and self.target() is None and not self.is_leaving
 
     def target(self) -> ServedClient | None:
         """Return the client that receives this one's invalidations; None if this proxy has no such client."""
@@ -45,7 +55,7 @@ class Invalidations(ClientPart):
             or self._subscriptions.is_for_invalidations
         ):
             self.invalidate()
-        if target is None and self._state.tracking is not None:
+        if self.has_lost_target:
             self._socket.give_up("the target of CLIENT TRACKING REDIRECT is not a client of this proxy")
         elif target is not None and target is not self._client.served:
             target.invalidate()

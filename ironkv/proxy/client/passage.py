@@ -15,7 +15,9 @@ from ironkv.proxy.client.client_context import ClientContext, ClientPart
 from ironkv.proxy.client.client_socket import ClientSocket
 from ironkv.proxy.client.invalidations import Invalidations
 from ironkv.proxy.client.passed_client import PassedClient
-from ironkv.state.commands.table import RejectedName
+from ironkv.proxy.client.routing.wave import Wave
+from ironkv.proxy.requests import with_less_time
+from ironkv.state.commands.table import RejectedName, find
 
 SendClient: TypeAlias = Callable[[ClientSocket, bytes], bool]
 """Gives a socket and its encoded `PassedClient` to the new proxy. After False, nothing has happened."""
@@ -32,12 +34,19 @@ class Passage(ClientPart):
         self.send: SendClient | None = None
         """Way to the new proxy, while this client is to take it at the first opportunity."""
 
+    def offer(self, send: SendClient | None) -> None:
+        """Let the client leave by `send` as soon as it can. With None, the client stays after all."""
+        self.send = send
+        self._invalidations.is_leaving = send is not None
+
     def leave(self) -> bool:
         """Pass the client to the new proxy if that is possible now. Return whether it is gone."""
         assert self.send is not None
         self._socket.flush()
         self._client.wait_for_tick()  # no event tells, for example, that the output has drained
         if not self._is_free_to_go():
+            return False
+        if self._client.wave is not None and not self._withdraw(self._client.wave):
             return False
         current = self._backends.current
         if self._queue.is_blocked and current.may_interrupt:
@@ -66,12 +75,21 @@ class Passage(ClientPart):
         self._socket.release()
         return True
 
+    def _withdraw(self, wave: Wave) -> bool:
+        """Turn a WAIT at several shards back into an unsent request. Return False for any other wave."""
+        if not wave.withdraw():
+            return False
+        self._client.wave = None
+        args = self._requests[0]
+        waited_ms = int(1000 * (self._proxy.network.now() - wave.began_at))
+        self._requests[0] = with_less_time(find(args), args, waited_ms)
+        return True
+
     def _is_free_to_go(self) -> bool:
         """Return whether nothing keeps the client here, except perhaps the requests on its links."""
         served = self._client.served
         return (
             self._socket.may_be_passed
-            and self._client.wave is None
             and self._subscriptions.is_settled
             and not self._proxy.subscribe_order.involves(served)
             # The target of CLIENT TRACKING REDIRECT goes first, or the new proxy would close this client.
