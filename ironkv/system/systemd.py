@@ -33,16 +33,25 @@ def invocation() -> str:
 
 
 def fork_main_process() -> Callable[[], None]:
-    """Continue in a child process. Return the function by which it becomes the service's main process.
+    """Continue in a new process. Return the function by which it becomes the service's main process.
 
-    `systemctl reload` waits for the parent. That exits with status 0 once the function is called, and with
-    the child's status if the child exits earlier. Call this before any thread or event loop exists.
+    `systemctl reload` waits for the original process. That exits with status 0 once the function is called,
+    and with status 1 if the new process exits earlier. Call this before any thread or event loop exists.
+
+    The new process is an orphan, which systemd adopts. If a main process has another parent when it is
+    announced, systemd never waits for it after SIGTERM, and sends SIGKILL immediately.
     """
     reader, writer = os.pipe()
-    if child := os.fork():
+    if os.fork():
         os.close(writer)
-        os._exit(0 if os.read(reader, 1) else os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) or 1)
+        os.wait()
+        os._exit(0 if os.read(reader, 1) else 1)
     os.close(reader)
+    parent = os.getpid()
+    if os.fork():
+        os._exit(0)
+    while os.getppid() == parent:
+        os.sched_yield()
 
     def become_main() -> None:
         sd_notify(f"MAINPID={os.getpid()}")

@@ -44,8 +44,15 @@ for number in 2 3; do
 done
 
 old=$(main)
-echo IRONKV_PROXY_OPTIONS=--no-such-option > /etc/ironkv/proxy.env
-if systemctl reload ironkv-proxy; then false; fi
+stored() { systemctl show --property=NFileDescriptorStore --value ironkv-proxy; }
+before=$(stored)
+no_leader='--port 6400 --failover-timeout 0.5 127.0.0.1:1'
+for options in --no-such-option "$no_leader" '--bind 0.0.0.0 127.0.0.1:7000'; do
+    echo IRONKV_PROXY_OPTIONS=$options > /etc/ironkv/proxy.env
+    if systemctl reload ironkv-proxy; then false; fi
+    test $(stored) = $before
+done
+journalctl -u ironkv-proxy | grep 'restart instead of replacing'
 test $(main) = $old
 ask 'INCR n' :4
 test $(systemctl show --property=NRestarts --value ironkv-proxy) = 0
@@ -56,7 +63,11 @@ kill -9 $old
 timeout 60 tail --pid $old -f /dev/null
 exec 3<>/dev/tcp/127.0.0.1/6379
 ask 'INCR n' :5
+
+# It also lets a reloaded proxy stop in its own time.
+systemctl reload ironkv-proxy
 systemctl restart ironkv-proxy
+if journalctl -u ironkv-proxy | grep -E 'not our child|with signal SIGKILL'; then false; fi
 exec 3<>/dev/tcp/127.0.0.1/6379
 ask 'INCR n' :6
 """

@@ -1,4 +1,4 @@
-"""Stand-in for `systemctl` on the plain machines of `machines.py`, which starts and stops services.
+"""Stand-in for `systemctl` on the plain machines of `machines.py`, which starts, reloads and stops services.
 
 It reads the installed unit, and runs the unit's command with its user, environment and state directories.
 For `Type=notify`, it returns when the service is ready. It does not apply the unit's sandbox.
@@ -38,7 +38,8 @@ def environment_of(unit: dict[str, list[str]]) -> dict[str, str]:
     return {"PATH": os.environ["PATH"], **dict(each.split("=", 1) for each in assignments)}
 
 
-def start(name: str) -> None:
+def start(name: str, command: str = "ExecStart", **variables: str) -> None:
+    """Run a command of the unit, and wait until it, or the main process that it names, is ready."""
     unit = read_unit(name)
     (user,) = unit["User"]
     for directory in " ".join(unit["StateDirectory"]).split():
@@ -51,8 +52,13 @@ def start(name: str) -> None:
         manager.bind(str(notifications))
         notifications.chmod(0o666)
         service = subprocess.Popen(
-            ["sh", "-c", f'ulimit -n "$(ulimit -Hn)"; exec {unit["ExecStart"][0]}'],
-            env={**environment_of(unit), "NOTIFY_SOCKET": str(notifications)},
+            ["sh", "-c", f'ulimit -n "$(ulimit -Hn)"; exec {unit[command][0]}'],
+            env={
+                **environment_of(unit),
+                **variables,
+                "NOTIFY_SOCKET": str(notifications),
+                "INVOCATION_ID": name,
+            },
             cwd=next(iter(unit["WorkingDirectory"]), "/"),
             user=user,
             group=user,
@@ -61,13 +67,18 @@ def start(name: str) -> None:
             stdout=log,
             stderr=log,
         )
-        exit_event = os.pidfd_open(service.pid)
+        pid = service.pid
+        exit_event = os.pidfd_open(pid)
         while unit["Type"] == ["notify"]:
-            if exit_event in select.select([manager, exit_event], [], [])[0]:
+            if manager not in select.select([manager, exit_event], [], [])[0]:
                 sys.exit(f"{name} has failed:\n{Path(log.name).read_text()}")
-            if b"READY=1" in manager.recv(4096):
+            notification = manager.recv(4096)
+            if notification.startswith(b"MAINPID="):
+                pid = int(notification.removeprefix(b"MAINPID="))
+                exit_event = os.pidfd_open(pid)
+            if b"READY=1" in notification:
                 break
-        Path(f"/run/{name}.pid").write_text(str(service.pid))
+        Path(f"/run/{name}.pid").write_text(str(pid))
 
 
 def stop(name: str) -> None:
@@ -92,6 +103,8 @@ if __name__ == "__main__":
         case ["restart", name]:
             stop(name)
             start(name)
+        case ["reload", name]:
+            start(name, "ExecReload", MAINPID=main_pid(name))
         case ["stop", name]:
             stop(name)
         case ["show", "--property=MainPID", "--value", name]:

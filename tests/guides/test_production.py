@@ -167,12 +167,8 @@ def migrate_from_redis(site: Installation) -> None:
     assert switch.strip() in copied
     assert "4 relaying proxies" in site.run(source + switch)
     site.check_orders()
-    if APP not in site.machines.booted:
-        site.application.stop()  # only a real systemd keeps the proxy's port open during a restart
     for machine in (*NODES, APP):
         assert site.machines.run(machine, f"{stop_relaying}cat /etc/ironkv/proxy.env") == own_options
-    if APP not in site.machines.booted:
-        site.application.start()
     site.machines.run("node1", "systemctl stop redis")
     site.check_orders()
 

@@ -7,6 +7,7 @@ import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -15,7 +16,10 @@ from ironkv.admin.client.connection import encode
 from ironkv.admin.local.cluster import TIMEOUT
 from ironkv.proxy.client.passed_client import FORMAT
 from ironkv.proxy.program import socket_handover
+from ironkv.proxy.program.sockets import ListeningSockets
+from ironkv.system.listening import listen_unix
 from ironkv.testing import wait_for
+from ironkv.testing.ports import free_ports
 from tests.proxy.test_restart import Proxies, proxies, pytestmark  # noqa: F401
 
 
@@ -74,11 +78,44 @@ def test_clients_stay_connected_through_two_replacements(proxies: Proxies) -> No
 
 
 @pytest.mark.slow
+def test_a_client_of_a_port_that_is_left_out_is_closed(proxies: Proxies) -> None:  # noqa: F811
+    (port,) = free_ports(1)
+    old = proxies.start(f"--fail-fast-port={port}", proxies.server.address)
+    wait_for(proxies.listed, "the proxy runs", pause=0.2)
+    with socket.create_connection(("127.0.0.1", port), TIMEOUT) as client, clients_that_stay(proxies):
+        client.sendall(b"PING\r\n")
+        expect(client, b"+PONG\r\n")
+        proxies.replace()
+        assert old.wait(TIMEOUT) == 0
+        assert client.recv(1) == b""
+
+
+def test_which_clients_a_new_proxy_would_accept(tmp_path: Path) -> None:
+    path = str(tmp_path / "s")
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        socket.create_server(("127.0.0.2", listener.getsockname()[1])) as other,
+        socket.create_connection(listener.getsockname()),
+        listener.accept()[0] as client,
+        listen_unix(path, 0o770) as unix,
+        socket.socket(socket.AF_UNIX) as local,
+    ):
+        local.connect(path)
+        sockets = ListeningSockets([])
+        assert sockets.would_accept([unix, listener], client)
+        assert not sockets.would_accept([unix, other], client)
+        with unix.accept()[0] as accepted:
+            for mode, is_accepted in ((0o777, True), (0o700, False)):
+                sockets = ListeningSockets([unix])
+                assert sockets.would_accept([listener, sockets.unix(path, mode)], accepted) == is_accepted
+
+
+@pytest.mark.slow
 def test_a_reload_under_systemd(proxies: Proxies) -> None:  # noqa: F811
     old = proxies.start_as_service()
     with clients_that_stay(proxies):
         failed = proxies.reload(old.pid, "--failover-timeout=0.5", "127.0.0.1:1")
-        assert failed == (exit_status.UNAVAILABLE, old.pid)
+        assert failed == (1, old.pid)
         assert proxies.replace().wait(TIMEOUT) == exit_status.UNAVAILABLE, "it is not part of the service"
         status, main = proxies.reload(old.pid)
         assert (status, old.wait(TIMEOUT)) == (0, 0)

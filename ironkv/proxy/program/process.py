@@ -329,12 +329,14 @@ class _ProxyProcess:
                 listener = socket_handover.open_handover_socket(name, sockets)
         finally:
             # Also after a failure, because a socket for earlier options may be what occupies the port.
-            sockets.drop_unclaimed()
+            if predecessor is None:
+                sockets.drop_unclaimed()
         self._proxy.start()
         if predecessor is not None:
             await self._wait_for_leader()
             if self._stopping.is_set():
                 return
+            sockets.drop_unclaimed()  # not earlier, because the old proxy keeps them if this one fails
         sockets.store_in_systemd()
         await self._begin_accepting(opened)
         if self._ports.become_main is not None:
@@ -345,7 +347,7 @@ class _ProxyProcess:
         nodes = " ".join(map(str, self._proxy.options.nodes))
         log.info("listening on %s, forwarding to %s", " ".join(opened.addresses), nodes)
         systemd.sd_notify("READY=1")
-        offer = start_task(self._hand_over(predecessor, listener, sockets))
+        offer = start_task(self._hand_over(predecessor, listener, sockets, opened))
         await self._stopping.wait()
         offer.cancel()
         await asyncio.wait([offer])  # it must leave its socket before that is closed
@@ -404,12 +406,30 @@ class _ProxyProcess:
         predecessor: socket_handover.Predecessor | None,
         listener: socket.socket | None,
         sockets: ListeningSockets,
+        opened: _OpenedPorts,
     ) -> None:
         """Take the clients of the previous proxy, and then wait for the next proxy."""
+        refused = 0
+
+        def adopt(sock: socket.socket, passed: PassedClient) -> None:
+            # Otherwise a client would stay for ever on a port that is closed now, or that requires TLS.
+            nonlocal refused
+            if sockets.would_accept(opened.plain, sock):
+                self._adopt(sock, passed)
+            else:
+                refused += 1
+                sock.close()
+
         if predecessor is not None:
             with contextlib.closing(predecessor):
                 if self._takes_clients:
-                    await predecessor.take_clients(self._proxy, self._adopt)
+                    await predecessor.take_clients(self._proxy, adopt)
+        if refused:
+            log.warning(
+                "closed %d clients of the old proxy, because their address is no longer open, requires TLS, "
+                "or has fewer permissions",
+                refused,
+            )
         if listener is None:
             return
         self._successor = await socket_handover.wait_for_successor(listener, sockets)

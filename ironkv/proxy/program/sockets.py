@@ -9,12 +9,21 @@ proxy (`proxy.program.socket_handover`).
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import socket
 from collections.abc import Iterable
+from typing import Final
 
 from ironkv.system import systemd, tls
 from ironkv.system.listening import listen_unix, open_port, remove_unix
+
+OVERLAPS: Final = "the previous proxy has this port with another --bind, so restart instead of replacing it"
+WILDCARDS: Final = ("0.0.0.0", "::")
+
+
+def _port_of(sock: socket.socket) -> int:
+    return 0 if sock.family == socket.AF_UNIX else int(sock.getsockname()[1])
 
 
 class ListeningSockets:
@@ -28,6 +37,8 @@ class ListeningSockets:
         """Those of `in_use` that this process has opened."""
         self._is_lent = False
         """Whether a new proxy has got the sockets, and may be about to use them."""
+        self._narrowed = ""
+        """Path of the inherited Unix socket if it has lost permissions."""
 
     def claim(self, address: object) -> socket.socket | None:
         """Return the inherited socket whose `getsockname` is `address`, or None."""
@@ -52,7 +63,12 @@ class ListeningSockets:
             loop = asyncio.get_running_loop()
             found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
             for each in dict.fromkeys(found):
-                sockets.append(self.claim(each[4]) or self.add(tls.listen_tcp(each)))
+                try:
+                    sockets.append(self.claim(each[4]) or self.add(tls.listen_tcp(each)))
+                except OSError as error:
+                    if error.errno == errno.EADDRINUSE and port in map(_port_of, self._unclaimed):
+                        raise OSError(OVERLAPS) from error
+                    raise
 
         return sockets, await open_port(option, bind, port, listen)
 
@@ -62,8 +78,18 @@ class ListeningSockets:
         if sock is None:
             return self.add(listen_unix(path, mode, "--unixsocket"))
         if mode:
+            if os.stat(path).st_mode & 0o777 & ~mode:
+                self._narrowed = path
             os.chmod(path, mode)
         return sock
+
+    def would_accept(self, listeners: Iterable[socket.socket], client: socket.socket) -> bool:
+        """Return whether a client of the previous proxy could also have connected to one of `listeners`."""
+        local = client.getsockname()
+        addresses = [each.getsockname() for each in listeners if each.family == client.family]
+        if client.family == socket.AF_UNIX:
+            return local in addresses and local != self._narrowed
+        return any(port == local[1] and host in (local[0], *WILDCARDS) for host, port, *_ in addresses)
 
     def drop_unclaimed(self) -> None:
         """Close the inherited sockets that the options no longer name. Their clients would wait for ever."""
@@ -94,3 +120,6 @@ class ListeningSockets:
                 remove_unix(path)
             sock.close()
         self.in_use.clear()
+        for sock in self._unclaimed:
+            sock.close()
+        self._unclaimed.clear()
