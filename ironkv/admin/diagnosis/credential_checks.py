@@ -115,7 +115,7 @@ def _outdated_settings(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             "users",
             f"the settings of {', '.join(differing)} have other passwords or rules than the cluster for "
             f"these users: {', '.join(users)}. That is normal after ACL SETUSER, and the cluster's users "
-            "are in effect. A restore would apply those of the settings",
+            "are in effect. A restore would apply the settings to the users that these name",
         )
 
 
