@@ -6,14 +6,14 @@ https://redis.io/docs/latest/operate/oss_and_stack/management/security/acl/#use-
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from ironkv.config.settings import USER_PASSWORD, ConfigError, Settings
 from ironkv.errors import CommandError
 from ironkv.resp.inline import split_words
 from ironkv.resp.quoting import decode_text
 from ironkv.state.commands.acl.acl import check_setuser
-from ironkv.state.commands.acl.rules import InvalidRule, UserEditor
+from ironkv.state.commands.acl.rules import InvalidRule, UserEditor, hashed
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.state.tables.size_limits import USERS_BYTES
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
@@ -79,8 +79,7 @@ def _add_passwords(settings: Settings, definitions: list[list[bytes]]) -> None:
     space or a line break would become further rules.
     """
     for variable, password in settings.user_passwords.items():
-        wanted = variable.removeprefix(USER_PASSWORD).encode("utf-8", "surrogateescape")
-        named = [words for words in definitions if re.sub(rb"\W", b"_", words[0].upper()) == wanted]
+        named = [words for words in definitions if _variable_of(words[0]) == variable]
         if len(named) != 1:
             raise ConfigError(
                 f"{variable}: must name one user of server.users or the ACL file, but names {len(named)}"
@@ -88,6 +87,24 @@ def _add_passwords(settings: Settings, definitions: list[list[bytes]]) -> None:
         if settings.server.aclfile:  # ACL SAVE may have written a former value of the variable into the file
             named[0].append(b"resetpass")
         named[0].append(b">" + password.encode("utf-8", "surrogateescape"))
+
+
+def _variable_of(user: bytes) -> str:
+    return USER_PASSWORD + re.sub(rb"\W", b"_", user.upper()).decode()
+
+
+def check_saveable(settings: Settings, users: Mapping[bytes, User]) -> None:
+    """Raise CommandError if a variable would make the next start read other users than these from the file.
+
+    That would count as an edit of the settings, and bring back a password that ACL SETUSER has removed.
+    """
+    for variable, password in settings.user_passwords.items():
+        found = [user.passwords for name, user in users.items() if _variable_of(name) == variable]
+        if found != [(hashed(password.encode("utf-8", "surrogateescape")),)]:
+            raise CommandError(
+                f"ERR nothing was saved, because the next start would use {variable}, which does not match "
+                "the cluster's users: change or unset that variable, and restart this node"
+            )
 
 
 def _user(place: str, words: list[bytes]) -> User:

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ironkv.errors import CommandError
+from ironkv.features.acl.acl_file import check_saveable
 from ironkv.features.acl.edited_users import NAMES_SHOWN, EditedUsers
 from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.resp.quoting import decode_text
@@ -160,6 +161,7 @@ class FirstUsers(Feature, Observer):
         if not self.settings.server.aclfile:
             raise CommandError(NO_FILE)
         users = {DEFAULT_NAME: DEFAULT_USER, **self._accounts.defined}
+        check_saveable(self.settings, users)
         path = Path(self.settings.server.aclfile).resolve()  # replace the file, not a symbolic link to it
         try:
             with replacing(path) as out:
