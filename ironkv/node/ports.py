@@ -207,7 +207,7 @@ class NodePorts:
             client = self._of_clients(files)
             accepting, dialling = self._of_nodes(files)
             of_http = self.of_http(files)
-            of_http_peers = of_http and ssl.create_default_context(cafile=files.authority or None)
+            of_http_peers = of_http and tls.verifying_context(files.authority)
         except (FatalError, OSError) as error:
             raise tls.TlsError(str(error)) from None
 

@@ -184,6 +184,12 @@ def load_authorities(context: ssl.SSLContext, path: str | Path) -> None:
         context.load_verify_locations(file)
 
 
+def verifying_context(authority: str) -> ssl.SSLContext:
+    """Return a client's context that trusts a user's CA file, or else the system's. Raises OSError."""
+    with pem_file(authority) as file:
+        return ssl.create_default_context(cafile=file)
+
+
 def _no_password() -> str:
     raise ValueError("the key is encrypted: it must not have a password")
 

@@ -10,6 +10,8 @@ from typing import Any, Final, NamedTuple
 
 import aiohttp
 
+from ironkv.system.tls import verifying_context
+
 PEER_S: Final = 1.0
 """Timeout for the answer of another node, in seconds."""
 PEER_BYTES: Final = 8 << 20
@@ -35,7 +37,7 @@ class PeerClient:
         """The current token, and the previous one for nodes that do not know the current one yet."""
         self._context: ssl.SSLContext | None = None
         if authority is not None:
-            self._context = ssl.create_default_context(cafile=authority or None)
+            self._context = verifying_context(authority)
         self._session: aiohttp.ClientSession | None = None
         self._certified: dict[str, str] = {}
         """Certificate name that last matched, by node id."""

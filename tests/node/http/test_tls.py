@@ -93,6 +93,20 @@ def test_node_with_tls_but_without_certificate_files_stops(tmp_path: Path) -> No
         cluster.close()
 
 
+def test_a_ca_file_in_utf_16_is_loaded_and_reloaded(tmp_path: Path) -> None:
+    authority = Authority(tmp_path / "tls")
+    files = authority.files("node1")
+    saved = tmp_path / "ca.pem"
+    saved.write_text(Path(files.authority).read_text(), encoding="utf-16")
+    pem = {"cert_file": files.certificate, "key_file": files.key, "ca_cert_file": str(saved)}
+    settings = {"http": {"enabled": True, "token": TOKEN, "tls": True}, "tls": pem}
+    with Cluster(1, parent=tmp_path, settings=settings) as cluster:
+        (node,) = cluster.nodes
+        assert ask(node, "/livez", authority) == "ok"
+        saved.touch()
+        wait_for(lambda: "certificates reloaded" in node.log_tail(), "the files are loaded again")
+
+
 @contextlib.contextmanager
 def serving(context: ssl.SSLContext | None) -> Iterator[int]:
     """Run an HTTP server in this process, and yield its port."""

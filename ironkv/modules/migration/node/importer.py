@@ -60,8 +60,7 @@ from ironkv.state.keyspace.draft import Draft
 from ironkv.state.machine.items import Effects
 from ironkv.state.tables import feature_level
 from ironkv.system import clock
-from ironkv.system.tls import load_certificate
-from ironkv.system.user_input import pem_file
+from ironkv.system.tls import load_certificate, verifying_context
 
 log = logging.getLogger(__name__)
 
@@ -333,8 +332,7 @@ class RedisImporter(Feature, ReplyReceiver):
         own = files.own(as_client=True)
         setting = f"tls.ca_cert_file {files.authority}"
         try:
-            with pem_file(files.authority) as authority:
-                context = ssl.create_default_context(cafile=authority)
+            context = verifying_context(files.authority)
             if own.path:  # by default, Redis and Sentinel demand a certificate of each client
                 setting = f"{own.setting} {own.path}, {own.key_setting} {own.key_path}"
                 load_certificate(context, own.path, own.key_path, password="")
