@@ -35,6 +35,9 @@ def found(access: Access, patience_s: float, *, force: bool = False) -> bool:
             )
         except (Unreachable, ErrorReply) as error:
             if outcome_of(error) is not Outcome.NOTHING_DONE:
+                refusal = error.login_reply if isinstance(error, Unreachable) else error
+                if refusal and refusal.code in ("WRONGPASS", "NOAUTH", "NOPERM") and _is_member(access):
+                    return has_begun
                 raise
             problem = error
         if time.monotonic() > deadline:
@@ -52,6 +55,16 @@ def _order(access: Access, *, force: bool) -> bool:
         with replace(access, host=each["host"], port=each["port"]).connect(timeout=ANSWER_S) as client:
             client.call("RAFT", "FOUND", "FORCE")
     return True
+
+
+def _is_member(access: Access) -> bool:
+    """Return whether the node belongs to a cluster, without logging in.
+
+    A launcher has only the password of the settings, which an existing cluster may have replaced.
+    """
+    with replace(access, password=None).connect(timeout=ANSWER_S) as client:
+        reply = client.call("IRONKV", "LEADER")
+    return isinstance(reply, list) and reply[5] not in ("0", b"0")  # the cluster's id
 
 
 def _has_leader(access: Access) -> bool:
