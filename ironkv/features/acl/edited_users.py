@@ -147,6 +147,15 @@ class EditedUsers(Feature, Observer):
             return not restore_changes_users(tables.users, tables.settings_users, settings)
         return is_adopted(tables.users, tables.settings_users, settings)
 
+    def _abstains(self) -> bool:
+        """Return whether this is a new node whose settings lack the users, rather than one that was edited.
+
+        Otherwise two nodes that join a single one with minimal settings would delete its users.
+        """
+        if self._accounts.of_settings.users or not self.keyspace.tables.settings_users.users:
+            return False
+        return self.group.persistence.began_empty and not self._accounts.is_restore_pending
+
     def _expects_edit(self) -> bool:
         """Return whether this node has just started with an edit, which the cluster may adopt any moment.
 
@@ -171,7 +180,7 @@ class EditedUsers(Feature, Observer):
         if self.group.leading:
             if self._may_differ or self._votes:
                 self._count_votes()
-        elif self._may_differ and (leader := self.group.leader()) is not None:
+        elif self._may_differ and not self._abstains() and (leader := self.group.leader()) is not None:
             is_due = leader != self._voted_to or self.group.cron.now_s - self._voted_at_s >= VOTE_EVERY_S
             if is_due and self.group.links.online(leader):
                 self._voted_to = leader
@@ -198,9 +207,9 @@ class EditedUsers(Feature, Observer):
             return
         self._votes = {peer: vote for peer, vote in self._votes.items() if not self._is_adopted(vote)}
         me = self.settings.node.id
-        votes = {**self._votes, me: self._accounts.of_settings}
+        votes = self._votes if self._abstains() else {**self._votes, me: self._accounts.of_settings}
         # A node that has joined since a restore does not know the restore's id.
-        restore_id = max(vote.restore_id for vote in votes.values())
+        restore_id = max((vote.restore_id for vote in votes.values()), default="")
         nodes_of = defaultdict[SettingsUsers, set[str]](set)
         for node, vote in votes.items():
             nodes_of[replace(vote, restore_id=restore_id)].add(node)

@@ -75,6 +75,13 @@ PLANTS = (
         TESTS,
     ),
     Plant(
+        "edited users: new nodes without users delete them",
+        "features/acl/edited_users.py",
+        "return self.group.persistence.began_empty and",
+        "return False and",
+        TESTS,
+    ),
+    Plant(
         "edited users: the saved file is an edit at the next start",
         "features/acl/first_users.py",
         "        self._edits.note_saved(users)\n",
