@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -243,6 +244,39 @@ def test_users_in_the_settings_are_added_or_continue_the_rules() -> None:
     assert f"{node_file.USERS['app']} -keys\n" in tree["server"]["users"]
     secrets = dict.fromkeys(node_file.SECRETS, "any")
     assert node_file.own_settings(tree, "node1", NODES, secrets)["server"]["users"] == lines
+
+
+def test_no_machine_has_the_password_of_a_user_in_the_settings() -> None:
+    run(*NODES)
+    lines = "# once >secret0\napp >secret1\nreport on '>secret 2' (~a:* +get)\n"
+    file = FOLDER / "settings.toml"
+    file.write_text(file.read_text().replace("[server]\n", f'[server]\nusers = """\n{lines}"""\n'))
+    assert run() == run() == 0
+    tree = tomllib.loads(bundle_of("node1")[bundle.SETTINGS].decode())
+    assert "secret" not in tree["server"]["users"]
+    users = read_users(node_file.checked(tree, "node1"))
+    assert node_file.password_hash("secret1").encode() in users[b"app"].passwords
+    assert users[b"report"].passwords == (node_file.password_hash("secret 2").encode(),)
+    assert len(users[b"report"].selectors) == 1
+
+
+def test_a_size_without_a_unit_gets_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
+    run(*NODES)
+    file = FOLDER / "settings.toml"
+    file.write_text(file.read_text().replace('"1gb"', '"6"'))
+    assert run() == 0
+    assert "maxmemory" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("level", "is_installed"), [(6, False), (7, True)])
+def test_the_printed_steps_install_nothing_before_an_upgrade_is_finished(level, is_installed, capsys):
+    run(*NODES)
+    capsys.readouterr()
+    assert run("--remove=node2") == 0
+    steps = re.search(r"^  healthy.*?^  roll$", capsys.readouterr().out, re.MULTILINE | re.DOTALL)[0]
+    stand_ins = f"""ironkv() {{ echo '"feature_level": {level},'; }}; ssh() {{ echo installed; }}\n"""
+    printed = subprocess.run(["bash", "-c", stand_ins + steps], capture_output=True, text=True, check=False)
+    assert ("installed" in printed.stdout, "Finish the upgrade" not in printed.stdout) == (is_installed,) * 2
 
 
 def test_archive_credentials(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:

@@ -219,6 +219,7 @@ def _document(nodes: Sequence[NodeStatus], problems: Sequence[Finding]) -> dict[
     return {
         "leader": leader.id if leader else None,
         "term": leader.number("raft_term") if leader else None,
+        "feature_level": leader.number("raft_feature_level") if leader else None,
         "problems": texts_at(Level.TROUBLE, problems),
         "migration": leader.info.get("migration_state") if leader else None,
         "nodes": [

@@ -11,6 +11,9 @@ from ironkv.cli.failure import WrongUsage
 from ironkv.cli.production.inventory import AUTHORITY, DATA, INSTALLED, node_id
 from ironkv.config.settings import ConfigError, Settings, validate
 from ironkv.config.validation import Layer, Tree, merge, nest, value_at
+from ironkv.resp.inline import split_words
+from ironkv.resp.quoting import quoted
+from ironkv.state.commands.acl.rules import without_passwords
 
 OWN_SETTINGS: Final = "settings.toml"
 CERTIFICATE: Final = "node.pem"
@@ -60,6 +63,8 @@ file = "audit.log"  # administrative commands and failed logins, in the data dir
 """
 """Content of `settings.toml` in a new folder."""
 
+_is_bare = re.compile(rb"[!#-&(-~]+").fullmatch  # printable ASCII without quotes
+
 _NEEDED: Final = ("server.bind", "server.port", "cluster.port", "http.port", "limits.maxmemory")
 """Settings whose defaults do not suit a machine that also runs a proxy and an application."""
 
@@ -91,13 +96,24 @@ def node_settings(
 def _with_own_users(fixed: str, own: str) -> str:
     """Add the operator's users. A line for one of `USERS` continues that user's rules."""
     lines = fixed.splitlines()
-    for line in map(str.strip, own.splitlines()):
+    for line in map(_with_hashes, own.splitlines()):
         name, *rules = line.split(maxsplit=1) or [""]
         if name in USERS:
             lines[[*USERS].index(name)] += "".join(f" {each}" for each in rules)
         elif name:
             lines.append(line)
     return "".join(f"{line}\n" for line in lines)
+
+
+def _with_hashes(line: str) -> str:
+    """Return a user's line with hashes for its passwords, so that no machine has them. Raises WrongUsage."""
+    if line.lstrip().startswith("#"):
+        return ""
+    words = split_words(line.encode())
+    if words is None:
+        raise WrongUsage(f"{OWN_SETTINGS}: server.users has unbalanced quotes")
+    words[1:] = without_passwords(words[1:])
+    return " ".join(word.decode() if _is_bare(word) else quoted(word) for word in words)
 
 
 def _own_users(users: str) -> str:
