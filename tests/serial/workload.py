@@ -91,6 +91,9 @@ def writes(args: Args) -> bool:
 def may_be_noop(args: Args) -> bool:
     """Return whether the leader may answer a valid write without logging it."""
     row = row_of(args)
+    name, *words = (each.upper() for each in args)
+    if name in (b"SORT", b"GEORADIUS", b"GEORADIUSBYMEMBER") and not {b"STORE", b"STOREDIST"} & {*words}:
+        return True
     return row is not None and len(args) >= row.noop_args_min
 
 
