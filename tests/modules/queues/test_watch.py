@@ -195,6 +195,17 @@ def test_replies_and_locks_do_not_crowd_out_a_queue(single, client):
     ]
 
 
+def test_mailboxes_are_no_queues_although_few_are_waited_for_at_a_time(single, client):
+    for start in range(0, 40, 10):
+        users = [f"inbox:{number}" for number in range(start, start + 10)]
+        online = single.leader().client().send(f"BLPOP {' '.join(users)} jobs:high 0")
+        single.advance(45 * SECOND)
+        online.vanish()
+        single.advance(SECOND if start < 20 else 6 * MINUTE)
+        client.ask(*(f"LPUSH {each} hello" for each in users))
+    assert [*table(single.leader())] == ["jobs:high"]
+
+
 def test_jobs_that_look_alike_never_count_as_unmoved(single, client):
     worker = single.leader().client().send("BLPOP pings 0")
     single.advance(45 * SECOND)

@@ -25,6 +25,7 @@ GAP_MS: Final = 300_000
 """Maximum time between two of these samples. A worker is not blocked while it runs a job."""
 ALIKE_MAX: Final = 16
 """Maximum keys whose names differ only in their numbers, such as `jobs:1` to `jobs:16`."""
+CROWDS_MAX: Final = 1_000
 KEYS_MAX: Final = 20_000
 """Maximum keys with blocked clients that one round examines."""
 _NO_QUEUE: Final = re.compile(
@@ -40,6 +41,12 @@ class WaitedKeys:
         self._blocking = blocking
         self._sightings: dict[Place, tuple[int, int]] = {}
         """Number of samples that have found a client blocked on a key, and the time of the last one."""
+        self._crowds: dict[bytes, None] = {}
+        """Patterns such as `inbox:#` that too many keys have had, oldest first."""
+
+    def is_in_crowd(self, place: Place) -> bool:
+        """Return whether too many keys resemble this one, now or earlier."""
+        return _NUMBER.sub(b"#", place.name) in self._crowds
 
     def count(self, database: int, key: bytes, group: bytes | None) -> int:
         """Return the number of clients that wait to take a job from a key."""
@@ -51,10 +58,12 @@ class WaitedKeys:
             return 0 if readers is None else len(readers.waiters)
         return sum(len(each.waiters) for each in islice(queues.values(), 2))
 
-    def search(self, now_ms: int) -> Iterator[Place | None]:
-        """Yield the queues that blocked clients reveal, and None between steps."""
+    def search(self, now_ms: int, listed: list[Place]) -> Iterator[Place | None]:
+        """Yield the queues that blocked clients reveal, and None between steps.
+
+        `listed` has the queues that were found in this way before.
+        """
         waited: list[Place] = []
-        alike: Counter[bytes] = Counter()
         for index, key in [*islice(self._blocking.queues, KEYS_MAX)]:
             yield None
             queues = self._blocking.queues.get((index, key))
@@ -69,10 +78,18 @@ class WaitedKeys:
             elif not (ONE_OFF.search(key) or _NO_QUEUE.search(key)):
                 kind = "list" if waiter.type_name == b"list" else "sorted set"
                 waited.append(Place(kind, index, key, detail=_end_of(waiter)))
-                alike[_NUMBER.sub(b"#", key)] += 1
+        alike: Counter[bytes] = Counter()
+        for place in dict.fromkeys((*waited, *listed)):
+            pattern = _NUMBER.sub(b"#", place.name)
+            alike[pattern] += 1
+            if alike[pattern] > ALIKE_MAX:
+                self._crowds[pattern] = None
+                if len(self._crowds) > CROWDS_MAX:
+                    del self._crowds[next(iter(self._crowds))]
+            yield None
         sightings = {}
         for place in waited:
-            if alike[_NUMBER.sub(b"#", place.name)] > ALIKE_MAX:
+            if self.is_in_crowd(place):
                 yield None
                 continue
             count = self._sightings.get(place, (0, 0))[0] + 1

@@ -154,7 +154,8 @@ class QueueWatch(Feature):
         is_complete = self._has_searched or self._sampled.is_complete
         found = self._found
         self._found = {}
-        for place in self._waited.search(self.group.leader_time_ms()):
+        listed = [each.place for each in self._sampled.queues if each.place.kind in _WAITED_KINDS]
+        for place in self._waited.search(self.group.leader_time_ms(), listed):
             if place is not None and len(found) < 3 * QUEUES_MAX:
                 found[place] = None
             yield
@@ -168,8 +169,8 @@ class QueueWatch(Feature):
         for place in self._in_order({**known, **found}):
             yield
             is_waited = place.kind in _WAITED_KINDS
-            is_known = is_waited and (place.db, place.name) in taken
-            if is_known or counts[place.kind] >= KIND_MAX.get(place.kind, QUEUES_MAX):
+            is_left_out = is_waited and ((place.db, place.name) in taken or self._waited.is_in_crowd(place))
+            if is_left_out or counts[place.kind] >= KIND_MAX.get(place.kind, QUEUES_MAX):
                 continue
             if place.db not in views:
                 views[place.db] = View(self.keyspace.database(place.db), 0, self._waited.count)
