@@ -106,6 +106,8 @@ class EditedUsers(Feature, Observer):
         self._gate = AwaitingRestoredUsers()
         self._may_differ = True
         """False while the cluster is known to have adopted this node's settings."""
+        self._was_adopted = False
+        """Whether the cluster has had this node's settings since the node has started and caught up."""
         self.keyspace.observers.add(self, tables=[Tables.users, Tables.settings_users])
         events = self.group.events
         events.peer_connected.subscribe(self._forget_vote)
@@ -129,6 +131,7 @@ class EditedUsers(Feature, Observer):
         self._accounts.of_settings = replace(self._accounts.of_settings, users=saved)
         self._saved.add(self.settings.node.id)
         self._may_differ = True
+        self._was_adopted = False
         for peer in self.group.reachable():  # a former leader may still hold this node's earlier vote
             self._send_vote(peer)
         self._poll()
@@ -148,11 +151,16 @@ class EditedUsers(Feature, Observer):
         return is_adopted(tables.users, tables.settings_users, settings)
 
     def _abstains(self) -> bool:
-        """Return whether this is a new node whose settings lack the users, rather than one that was edited.
+        """Return whether this node's settings differ from the cluster's although nobody has edited them.
 
-        Otherwise two nodes that join a single one with minimal settings would delete its users.
+        An edit of other nodes may have left them behind, or a new node may lack the users. If such nodes
+        voted, a change of members could bring back a revoked password, or delete all users.
         """
-        if self._accounts.of_settings.users or not self.keyspace.tables.settings_users.users:
+        tables = self.keyspace.tables
+        own = self._accounts.of_settings
+        if self._was_adopted and is_outvoted(tables.users, tables.settings_users, own):
+            return True
+        if own.users or not tables.settings_users.users:
             return False
         return self.group.persistence.began_empty and not self._accounts.is_restore_pending
 
@@ -177,6 +185,7 @@ class EditedUsers(Feature, Observer):
         if not self._is_in_force():
             return
         self._may_differ = self._may_differ and not self._is_adopted(self._accounts.of_settings)
+        self._was_adopted |= not self._may_differ and self.group.cron.now_s >= self._expected_until_s
         if self.group.leading:
             if self._may_differ or self._votes:
                 self._count_votes()

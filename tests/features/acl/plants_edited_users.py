@@ -75,6 +75,13 @@ PLANTS = (
         TESTS,
     ),
     Plant(
+        "edited users: a change of members undoes an edit",
+        "features/acl/edited_users.py",
+        "if self._was_adopted and",
+        "if False and",
+        TESTS,
+    ),
+    Plant(
         "edited users: new nodes without users delete them",
         "features/acl/edited_users.py",
         "return self.group.persistence.began_empty and",
