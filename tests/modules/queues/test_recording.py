@@ -28,7 +28,8 @@ def test_the_pages_show_what_the_command_prints(
     client.ask(
         "HSET bull:thumbnails:meta opts.maxLenEvents 10000", "XGROUP CREATE payments billing $ MKSTREAM"
     )
-    client.ask("ZADD bull:thumbnails:delayed " + " ".join(f"{number} d{number}" for number in range(1_250)))
+    later = (node.group.leader_time_ms() + 3_600 * SECOND) << 12
+    client.ask("ZADD bull:thumbnails:delayed " + " ".join(f"{later} d{number}" for number in range(1_250)))
     client.ask("ZADD bull:thumbnails:failed 1 f1 2 f2 3 f3", "XADD payments * a 1", "XADD payments * a 2")
     client.ask("XREADGROUP GROUP billing one STREAMS payments >")
     node.client().send("XREADGROUP GROUP billing two BLOCK 0 STREAMS payments >")
