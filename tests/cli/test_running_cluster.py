@@ -30,8 +30,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     settings = {**CALM, "server": {"requirepass": PASSWORD}}
     running = Cluster(parent=tmp_path_factory.mktemp("ctl"), settings=settings)
     try:
-        for node in running.nodes:
-            node.start()
+        running.start()
         yield running
     finally:
         running.close()
