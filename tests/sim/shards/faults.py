@@ -311,6 +311,8 @@ class Faults:
         for machine in machines:
             machine.start()
         self._cluster.counts["shards lost"] += bool(machines)
+        if machines:  # an operator founds the shard again by mistake
+            self._cluster.spawn(self._cluster.operator.found_group(shard))
         for machine in machines * 12:
             yield self._chance.uniform(0, 30)
             replies = yield from machine.ask([b"READONLY"], [b"GET", b"a"], [b"SET", b"a", b"1"])

@@ -69,14 +69,22 @@ class Operator:
             shards = shards[:-1]
         for machine in (machine for shard in shards for machine in shard.machines):
             machine.start()
+        yield from self.found_group(first)
         yield from self.insist(first, "SHARDS", "INIT", first.name, first.token)
         for shard in shards[1:]:
             yield from self._add(shard)
+
+    def found_group(self, shard: Shard) -> Task[None]:
+        """Repeat RAFT FOUND until the empty nodes of a shard have a leader."""
+        while not shard.leader().leads:
+            yield from self._chance.choice(shard.machines).ask([b"RAFT", b"FOUND"])
+            yield 50.0
 
     def _add(self, shard: Shard) -> Task[None]:
         self._joined.append(shard)
         for machine in shard.machines:
             machine.start()
+        yield from self.found_group(shard)
         while True:
             known = yield from self.insist(self._first, "SHARDS", "MAP")
             words = "SHARDS", "JOIN", shard.name, shard.token, known
