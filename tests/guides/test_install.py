@@ -138,6 +138,7 @@ def test_host_name_may_have_only_an_ipv6_address(network: Machines) -> None:
     network.run(
         "node1", f"{IRONKV} init six --name shop --maxmemory 64mb --dir six\n{IRONKV} install six/six.tar"
     )
+    network.run("node1", f"{IRONKV} members found")
     network.run("node1", f"timeout 60 sh -c 'until {IRONKV} status; do sleep 1; done'")
     login = "import redis; print(redis.Redis(username='app', password=input()).incr('orders'))"
     assert network.run("node1", f'/opt/ironkv/bin/python -c "{login}" < six/app.secret') == "1\n"
