@@ -20,6 +20,6 @@ def settings_file(secrets: Mapping[str, str]) -> str:
     other ports and the paths of the certificates.
     """
     own = tomllib.loads(FIRST_SETTINGS)
-    tree = node_settings(own, "node1", ["node1"], {**secrets, "default": secrets["admin"]})
+    tree = node_settings(own, "node1", ["node1"], {**secrets, "default": secrets["admin"]}, old={})
     del tree["node"], tree["server"]["port"], tree["cluster"]["port"]
     return tomlkit.dumps(tree)

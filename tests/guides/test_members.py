@@ -99,15 +99,17 @@ def test_two_clusters_of_one_name(cluster: Cluster) -> None:
     move_away(stray.data_dir)
     cluster.nodes[:] = [stray]
     name_all_nodes(cluster)
-    cluster.start()
+    cluster.found()
     cluster.write("SET", "astray", "yes")
     cluster.nodes += others
     for node in others:
         node.start()
-    wait_for(lambda: stray.process() is None, "the second cluster exits")
-    assert repair.command("this node has founded") in stray.log_tail()
+    warning = repair.command("it belongs to another cluster")
+    wait_for(lambda: any(warning in node.log_path.read_text() for node in cluster.nodes), "the warning")
+    wait_for(lambda: any((facts := node.facts()) and facts.role == "leader" for node in others), "a leader")
 
     repair.run("ironkv doctor", options=f"-p {others[0].port}", status=2)
+    stray.stop()
     repair.run("ironkv export", {"DIR": stray.data_dir})
     assert b"astray" in (cluster.directory / "other.rdb").read_bytes()
     move_away(stray.data_dir)

@@ -211,6 +211,7 @@ def is_rejected(site: Installation, user: str, file: str) -> bool:
 def change_the_passwords(site: Installation) -> None:
     (commands,) = blocks_of("security.md", "Change a password in the production setup")
     users = ("app", "admin", "default")
+    site.run("redis-cli -e ACL SETUSER default on")  # the migration has locked it, with the password of Redis
     for user in users:
         edit, init = filled(commands, {"app": user}).splitlines()
         site.run(f"cp {FOLDER}/{user}.secret old-{user}\n{edit}")

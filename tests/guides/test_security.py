@@ -297,5 +297,6 @@ def test_certificates_for_servers_only_are_diagnosed_and_repaired(tmp_path: Path
             connection.call(
                 "CONFIG", "SET", "tls-client-cert-file", files.certificate, "tls-client-key-file", files.key
             )
+    cluster.start()
     cluster.write("SET", "a", "1")
     assert texts_of(Problem("ok", "certificates"), tool("doctor", cluster.nodes[0])[1])
