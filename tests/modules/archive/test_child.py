@@ -192,7 +192,7 @@ def test_shard_that_is_lost_twice_rejoins_from_its_newest_folder(url: str, tmp_p
         write_and_lose("first")
         (superseded,) = (each["url"] for each in ironkv("archive", "list", url, "--json").json["shards"])
         second.start()
-        wait_for(lambda: "lost all" in ironkv("doctor", "-p", first.port, "--json").out, "the doctor knows")
+        wait_for(lambda: "is empty" in ironkv("doctor", "-p", first.port, "--json").out, "the doctor knows")
         for node in cluster.nodes:
             found = ironkv("doctor", "-p", node.port, "--json").out
             assert "there is none for" not in found
