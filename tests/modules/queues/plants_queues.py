@@ -8,7 +8,7 @@ PLANTS = (
     Plant(
         "queues: a follower forgets the leader's ages",
         "modules/queues/node/watch.py",
-        "if peer == self.group.leader() or sampled.sampled_ms > self._sampled.sampled_ms:",
+        "if is_from_leader or sampled.sampled_ms > self._sampled.sampled_ms:",
         "if False:",
         (f"{WATCH}::test_ages_survive_a_failover_and_are_lower_bounds_after_a_restart_of_all_nodes",),
     ),

@@ -8,6 +8,7 @@ from ironkv.modules.queues.node import watch
 from ironkv.modules.queues.state import search
 from ironkv.modules.queues.state.tracking import track
 from ironkv.modules.queues.state.view import View
+from ironkv.replication.peers import channel, wire
 from ironkv.state.slots import slot_of
 from tests.modules.queues.watching import MINUTE, SECOND, declare_celery, fields, table, warnings
 from tests.modules.shards.node.conftest import first, second, shards
@@ -107,6 +108,21 @@ def test_ages_survive_a_failover_and_are_lower_bounds_after_a_restart_of_all_nod
     cluster.advance(20 * SECOND)
     row = table(cluster.leader())["celery"]
     assert (row["waiting"], row["unmoved_s"] < 25, row["unmoved_is_minimum"]) == (1, True, True)
+
+
+def test_a_node_takes_the_table_while_it_loads_and_has_no_raft_core_yet(cluster, monkeypatch):
+    client = cluster.leader().client()
+    declare_celery(client)
+    client.ask("LPUSH celery job")
+    cluster.advance(MINUTE)
+    leader, follower = cluster.leader(), cluster.followers()[0]
+    leader.group.events.peer_connected(follower.id)
+    frame = wire.Forwarded([*map(channel._unpacked, leader.group.channel.outgoing.pop(follower.id))])
+    with monkeypatch.context() as patch:
+        patch.setattr(follower.group, "loading", True)
+        patch.delattr(follower.group, "driver")
+        follower.group.channel.arrived_while_loading(leader.id, frame)
+    assert table(follower)["celery"]["waiting"] == 1
 
 
 def test_a_node_that_leads_right_after_its_restart_has_the_table(cluster):

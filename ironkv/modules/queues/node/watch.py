@@ -232,7 +232,8 @@ class QueueWatch(Feature):
     def _on_message(self, peer: str, told: ToldQueues) -> None:
         with suppress(ValueError, Mismatch):  # of a later version, and not worth Raft's connection
             sampled = _unpack_sampled(told.packed)
-            if peer == self.group.leader() or sampled.sampled_ms > self._sampled.sampled_ms:
+            is_from_leader = not self.group.loading and peer == self.group.leader()
+            if is_from_leader or sampled.sampled_ms > self._sampled.sampled_ms:
                 self._adopt(sampled)
 
     def _adopt(self, sampled: SampledQueues) -> None:
