@@ -22,7 +22,7 @@ FILLING: Final = "filling queue"
 """Subjects of the findings. The alert rules IronKVQueueStuck and IronKVQueueFilling select them."""
 FULL_WITHIN_S: Final = 4 * 3600
 SHOWS_BUSY_WORKERS: Final = ("RQ", "BullMQ", "Sidekiq")
-"""Dramatiq is missing, because its workers write no heartbeat while they have no room for further jobs."""
+"""Dramatiq is missing, because its workers write no heartbeat while their prefetch is full."""
 
 
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:

@@ -183,7 +183,7 @@ def test_delayed_jobs_that_are_due_wait_for_a_worker(single, client):
         for name in ("dead", "full"):
             client.call(b"HSET", f"dramatiq:{name}.DQ.msgs".encode(), b"%d" % number, job)
             client.ask(f"RPUSH dramatiq:{name}.DQ {number}")
-    client.ask("SADD dramatiq:__acks__.w.full.DQ 9")  # a live worker has no room for more delayed jobs
+    client.ask("SADD dramatiq:__acks__.w.full.DQ 9")  # a live worker has a full prefetch of delayed jobs
     for _ in range(17):
         client.ask(f"ZADD dramatiq:__heartbeats__ {single.leader().group.leader_time_ms()} w")
         single.advance(20 * SECOND)
@@ -191,7 +191,7 @@ def test_delayed_jobs_that_are_due_wait_for_a_worker(single, client):
     assert {name: (row["waiting"], row["delayed"], row["state"]) for name, row in rows.items()} == {
         "b": (2, 1, "stuck"), "dead": (2, 1, "stuck"), "full": (0, 3, "ok"),
     }  # fmt: skip
-    # A worker of Dramatiq stops its heartbeat while it has no room for any job.
+    # A worker of Dramatiq stops its heartbeat while both its prefetches are full.
     assert "unless all of them are busy" in warnings(single.leader())[1][1]
 
 

@@ -36,7 +36,7 @@ CURRENT_MS: Final = 120_000
 UNUSED_MS: Final = 3_600_000
 """Time after which an empty queue is dropped if neither its library's keys nor a worker have revealed it."""
 WAITED_UNUSED_MS: Final = 86_400_000
-"""The same for a queue without a library, which cannot be found again while its workers are dead."""
+"""Time after which an empty queue without a library is dropped. Only a live worker reveals it again."""
 KIND_MAX: Final = {"stream": 1_000, "list": 200, "sorted set": 200}
 """Maximum queues of the kinds without a library, so that these cannot crowd out the libraries' queues."""
 _WAITED_KINDS: Final = ("list", "sorted set")
