@@ -89,6 +89,13 @@ class Cluster(NodeSet):
         leader.kill()
         return leader
 
+    def found(self) -> None:
+        """Create a new, empty cluster after all nodes have lost their data. The URLs stay valid."""
+        super().found()
+        for proxy in (self._proxy, self._fail_fast_proxy):
+            if proxy is not None:
+                proxy.restart()  # a running proxy never switches to an unrelated cluster
+
     def newcomer(self, node_id: str, by: Node, otherwise: Mapping[str, TomlValue] | None = None) -> Node:
         """Create a node that will join the cluster through the existing node `by`, and return it unstarted.
 

@@ -34,9 +34,15 @@ class Proxy:
         words += [node.address for node in nodes]
         if first.settings.tls is not None:  # the certificate of a test may be for any name
             words.append("--insecure")
+        self._words = words
+        self._workspace = workspace
+        self._start()
+
+    def _start(self) -> None:
+        workspace = self._workspace
         with self.log_path.open("ab") as log:
             self.child = subprocess.Popen(
-                words,
+                self._words,
                 cwd=workspace.directory,
                 env=workspace.environment,
                 stdin=subprocess.DEVNULL,
@@ -55,6 +61,11 @@ class Proxy:
             log = self.log_path.read_text(errors="replace")
             raise RuntimeError(f"the proxy exited with status {self.child.returncode}:\n{log}")
         return accepts_connections(self.port)
+
+    def restart(self) -> None:
+        """Kill the proxy, and start a new one on the same port."""
+        self.kill()
+        self._start()
 
     def kill(self) -> None:
         self.child.kill()

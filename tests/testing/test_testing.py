@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.metadata
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -88,6 +89,22 @@ def test_the_fail_fast_url_of_a_cluster_refuses_requests_in_an_outage(ironkv_clu
         ironkv_cluster.kill_all()
         with pytest.raises(redis.exceptions.ClusterDownError):
             client.get("key")
+
+
+@pytest.mark.system
+def test_the_urls_of_a_cluster_lead_to_the_one_that_is_founded_anew(ironkv_cluster: Cluster) -> None:
+    urls = ironkv_cluster.url, ironkv_cluster.fail_fast_url
+
+    def count(url: str) -> object:
+        with redis.Redis.from_url(url, socket_timeout=20, retry=None) as client:
+            return client.incr("key")
+
+    assert [*map(count, urls)] == [1, 2]
+    ironkv_cluster.kill_all()
+    for node in ironkv_cluster.nodes:
+        shutil.rmtree(node.data_dir)
+    ironkv_cluster.found()
+    assert [*map(count, urls)] == [1, 2]
 
 
 @pytest.mark.system
