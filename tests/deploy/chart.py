@@ -64,8 +64,8 @@ def schema() -> str:
     defaults = yaml.safe_load((CHART / "values.yaml").read_text())
     whole = schema_of(defaults, "")
     # `--reuse-values` omits the defaults that are newer than the release. Without this rule, the pods would
-    # silently lose their security contexts, for example.
-    whole["required"] = [name for name, default in defaults.items() if default]
+    # silently lose their security contexts, for example. `resources: null` is the usual way to ask for none.
+    whole["required"] = [name for name, default in defaults.items() if default and name != "resources"]
     # A chart that has this one as a dependency passes these two.
     whole["properties"] |= {"global": {"type": "object"}, "enabled": {"type": "boolean"}}
     return json.dumps({"$schema": "http://json-schema.org/draft-07/schema#", **whole}, indent=2) + "\n"

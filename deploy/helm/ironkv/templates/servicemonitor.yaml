@@ -25,7 +25,7 @@ spec:
     - port: http
       path: /metrics
       interval: {{ .Values.serviceMonitor.interval }}
-      {{- if hasKey .Values.auth.users "monitor" }}
+      {{- if hasKey (.Values.auth.users | default dict) "monitor" }}
       # This login adds the metrics of single queues.
       basicAuth:
         username: {name: {{ include "ironkv.fullname" . }}-scraper, key: username}
@@ -41,7 +41,7 @@ spec:
         {{- end }}
         serverName: {{ include "ironkv.fullname" . }}.{{ .Release.Namespace }}.svc
       {{- end }}
-{{- if hasKey .Values.auth.users "monitor" }}
+{{- if hasKey (.Values.auth.users | default dict) "monitor" }}
 ---
 # A ServiceMonitor takes even the user's name from a Secret.
 apiVersion: v1
