@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import hmac
 import logging
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -33,12 +34,13 @@ from ironkv.resp.quoting import decode_text
 from ironkv.server.client import Client
 from ironkv.server.client_line import line_of
 from ironkv.server.console_client import ConsoleClient
+from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature, reports
 from ironkv.server.own_connection import OwnConnection
 from ironkv.server.server import Fields, Server
 from ironkv.server.states import Gate, State
 from ironkv.state.commands.acl.permissions import Denial, Permissions, Reason, permissions_of
-from ironkv.state.commands.acl.users import Accounts
+from ironkv.state.commands.acl.users import Accounts, admits
 from ironkv.state.commands.admin.config import is_logged_item
 from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.keyspace.keyspace import Database
@@ -136,7 +138,11 @@ class Authorizer(Feature, Observer):
         self.stale_logins = StaleLogins(server, self.accounts)
         self.keyspace.observers.add(self, tables=[Tables.users, Tables.settings_users])
         self._is_loading = self.group.loading
-        self.stale_denials = StaleDenials(server)
+        self.expected_users = ExtensionPoint[Callable[[], Mapping[bytes, User] | None]](
+            "Authorizer.expected_users", lambda: None
+        )
+        """Returns the users after an edit that the cluster may adopt any moment, or None."""
+        self.stale_denials = StaleDenials(server, lambda: self.expected_users.current() is not None)
         self.users_changed: Event[[set[bytes]]] = Event()
         """The users of these names are new, different or deleted."""
         self.login_changed: Event[[Client]] = Event()
@@ -195,7 +201,14 @@ class Authorizer(Feature, Observer):
 
     def _reset_user(self, client: Client) -> None:
         """Log a new or reset client in as the default user, if that user needs no password."""
-        self._become(client, DEFAULT_NAME, self.accounts.open)
+        self._become(client, DEFAULT_NAME, self.accepts(DEFAULT_NAME, None))
+
+    def accepts(self, name: bytes, password: bytes | None) -> bool:
+        """Return whether a login is valid, and no edit that this node has just started with removes it."""
+        if not admits(self.accounts.user(name), password):
+            return False
+        expected = self.expected_users.current()
+        return expected is None or admits(self.accounts.user_among(expected, name), password)
 
     def login_waits_for_catch_up(self, client: Client, name: bytes, password: bytes) -> bool:
         """Return whether a failed login must wait until this node has caught up, and then be checked again.
@@ -204,7 +217,7 @@ class Authorizer(Feature, Observer):
         delay alone tells an attacker that a guess was wrong. If the failure were logged after the wait, the
         attacker could disconnect during the wait, and guess passwords without leaving a trace.
         """
-        if self.accounts.accepts(name, password) or not self.stale_denials.waits_for_catch_up(client):
+        if self.accepts(name, password) or not self.stale_denials.waits_for_catch_up(client):
             return False
         self._log_failed_login(client, name)
         client.enter(_FailureLogged())
@@ -212,7 +225,7 @@ class Authorizer(Feature, Observer):
 
     def authenticate(self, client: Client, name: bytes, password: bytes) -> bool:
         """Switch to this user if the password is correct, and return whether it is. A failure is logged."""
-        accepted = self.accounts.accepts(name, password)
+        accepted = self.accepts(name, password)
         if self.group.loading:  # the users replayed so far may be out of date
             accepted = accepted and name == DEFAULT_NAME and self.accounts.is_setting(password)
             if accepted:

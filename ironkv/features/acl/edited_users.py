@@ -3,8 +3,9 @@
 The cluster remembers the users that it last took from the settings (`Tables.settings_users`). A node whose
 settings have others sends them to the leader, as a *vote*. With a majority of equal votes, the leader works
 out the changes (`user_edits`) and logs them. So an edit takes effect during a rolling restart, whichever node
-leads, and one node with old settings undoes nothing. That also holds if that node is the only voter left, as
-after `ironkv recover`, because the cluster remembers which settings it has left behind.
+leads, and one node with old settings undoes nothing. Nor does a majority of such nodes, as after a change of
+members or `ironkv recover`: the cluster remembers which settings it has left behind, and returns to them only
+if they are an edit on one of the voters (`last_adopted`).
 
 A restore is adopted in the same way. Until then, each node already checks its clients against its own
 settings (`Accounts.defined`), so that a password of the backup does not work even for a moment. Below the
@@ -20,7 +21,8 @@ from math import inf
 from typing import Any, Final
 
 from ironkv.errors import CommandError
-from ironkv.features.acl.stale_denials import StaleDenials
+from ironkv.features.acl.authorization import Authorizer
+from ironkv.features.acl.last_adopted import LastAdopted
 from ironkv.raft.voters import majority
 from ironkv.replication.peers.channel import PeerMessage
 from ironkv.replication.writes.batch import ReplyReceiver
@@ -33,19 +35,18 @@ from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.acl.user_edits import (
     adopt,
     is_adopted,
-    is_outvoted,
+    is_left_behind,
     restore_changes_users,
     with_outvoted,
     would_open,
 )
-from ironkv.state.commands.acl.users import Accounts
 from ironkv.state.commands.scripting.effects import SETTINGS_USERS, as_redis_commands
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.machine.items import Effects
 from ironkv.state.tables.feature_level import EDITED_USERS, OLDEST_PEER
 from ironkv.state.tables.registry import Tables
-from ironkv.state.tables.settings_users import SettingsUsers
+from ironkv.state.tables.settings_users import NO_USERS, SettingsUsers
 from ironkv.state.tables.table import Table
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
 
@@ -57,7 +58,7 @@ VOTE_EVERY_S: Final = 1.0
 PATIENCE_S: Final = 5.0
 """Seconds after an election for which a change of users waits for a restore's users, before it is refused."""
 EXPECTED_S: Final = 2 * VOTE_EVERY_S
-"""Seconds after a started node has found its first leader for which denials wait for the node's edit."""
+"""Seconds after a started node has found its first leader for which it expects the adoption of its edit."""
 NAMES_SHOWN: Final = 10
 RESTORE_PENDING: Final = (
     "TRYAGAIN the restored cluster has not adopted the users of its settings yet. Start all nodes with the "
@@ -71,6 +72,8 @@ class UsersVote(PeerMessage, tag=47):
     settings: list[Any]
     is_saved: bool = False
     """Whether ACL SAVE has written the users, so that they are no edit."""
+    had: tuple[bytes, ...] = ()
+    """The sender's `LastAdopted.digests`."""
 
 
 class AwaitingRestoredUsers(Gate):
@@ -91,14 +94,19 @@ class AwaitingRestoredUsers(Gate):
 class EditedUsers(Feature, Observer):
     """Votes for the users of this node's settings, and at the leader logs those of a majority."""
 
-    def __init__(self, server: Server, accounts: Accounts, denials: StaleDenials) -> None:
+    def __init__(self, server: Server, authorizer: Authorizer) -> None:
         super().__init__(server)
-        self._accounts = accounts
+        self._accounts = authorizer.accounts
+        self._last_adopted = LastAdopted(self.group.persistence.directory.path)
         self._votes: dict[str, SettingsUsers] = {}
         """Last vote of each connected peer."""
+        self._had: dict[str, tuple[bytes, ...]] = {}
+        """`UsersVote.had` of those votes."""
         self._saved: set[str] = set()
         """Nodes whose vote has the users of an ACL SAVE."""
         self._expected_until_s = inf
+        self._expected: dict[bytes, User] | None = None
+        """Cached result of `_expected_users`."""
         self._voted_to: str | None = None
         self._voted_at_s = -inf
         self._role_changed_at_s = inf
@@ -106,8 +114,6 @@ class EditedUsers(Feature, Observer):
         self._gate = AwaitingRestoredUsers()
         self._may_differ = True
         """False while the cluster is known to have adopted this node's settings."""
-        self._was_adopted = False
-        """Whether the cluster has had this node's settings since the node has started and caught up."""
         self.keyspace.observers.add(self, tables=[Tables.users, Tables.settings_users])
         events = self.group.events
         events.peer_connected.subscribe(self._forget_vote)
@@ -115,23 +121,24 @@ class EditedUsers(Feature, Observer):
         events.role_changed.subscribe(self._on_role_change)
         self.group.channel.on(UsersVote, self._on_vote)
         self.group.cron.every(POLL_S, self._poll)
-        denials.expects_edit.provide(self._expects_edit)
+        authorizer.expected_users.provide(self._expected_users)
         self._follow_restore()
 
     def table_changed(self, table: Table[Any]) -> None:
         self._may_differ = True
+        self._expected = None
         self._follow_restore()
+        if table is Tables.settings_users:  # the node may be stopped before the next poll
+            self.group.scheduler.call_soon(self._compare)
 
     def note_saved(self, users: dict[bytes, User]) -> None:
         """Vote for the users that ACL SAVE has written.
 
         If that vote came only with the next start, it would undo the commands in between.
         """
-        saved = tuple(users[name] for name in sorted(users))
-        self._accounts.of_settings = replace(self._accounts.of_settings, users=saved)
+        self._accounts.note_saved(users)
         self._saved.add(self.settings.node.id)
         self._may_differ = True
-        self._was_adopted = False
         for peer in self.group.reachable():  # a former leader may still hold this node's earlier vote
             self._send_vote(peer)
         self._poll()
@@ -150,33 +157,41 @@ class EditedUsers(Feature, Observer):
             return not restore_changes_users(tables.users, tables.settings_users, settings)
         return is_adopted(tables.users, tables.settings_users, settings)
 
-    def _abstains(self) -> bool:
-        """Return whether this node's settings differ from the cluster's although nobody has edited them.
-
-        An edit of other nodes may have left them behind, or a new node may lack the users. If such nodes
-        voted, a change of members could bring back a revoked password, or delete all users.
-        """
+    def _is_left_behind(self, node: str, settings: SettingsUsers) -> bool:
         tables = self.keyspace.tables
-        own = self._accounts.of_settings
-        if self._was_adopted and is_outvoted(tables.users, tables.settings_users, own):
-            return True
-        if own.users or not tables.settings_users.users:
-            return False
-        return self.group.persistence.began_empty and not self._accounts.is_restore_pending
+        had = self._last_adopted.digests if node == self.settings.node.id else self._had[node]
+        return node not in self._saved and is_left_behind(tables.users, tables.settings_users, settings, had)
 
-    def _expects_edit(self) -> bool:
-        """Return whether this node has just started with an edit, which the cluster may adopt any moment.
+    def _expected_users(self) -> dict[bytes, User] | None:
+        """Return the users after the edit that this node has just started with, or None without such an edit.
 
-        After a restart of all nodes, the new password would otherwise get WRONGPASS until the votes are in.
+        After a restart of all nodes, the votes take a moment. Until then, the new password must not get
+        WRONGPASS, and the removed one must not work.
         """
-        if self.group.leader() is None or self.group.cron.now_s >= self._expected_until_s:
-            return False
+        if self.group.cron.now_s >= self._expected_until_s or not self._is_in_force():
+            return None
+        me = self.settings.node.id
         tables = self.keyspace.tables
-        if not (self._is_in_force() and tables.users) or self.settings.node.id in self._saved:
-            return False
+        if not tables.users or me in self._saved:
+            return None
+        if self._expected is None:
+            own = self._accounts.of_settings
+            adopted = tables.settings_users
+            has_other_password = own.requirepass and adopted.requirepass not in (None, own.requirepass)
+            is_edit = adopted.users not in (None, own.users) or has_other_password
+            if is_edit and not self._is_left_behind(me, own):
+                self._expected, _ = adopt(tables.users, adopted, own)
+        return self._expected
+
+    def _compare(self) -> None:
+        """Notice that the cluster has adopted this node's settings."""
         own = self._accounts.of_settings
-        adopted = tables.settings_users
-        return adopted.users not in (None, own.users) or adopted.requirepass not in (None, own.requirepass)
+        # Until this node has caught up, its state may be older than the file of `LastAdopted`.
+        is_due = self._may_differ and self._is_in_force() and not self.server.catch_up.is_behind
+        if is_due and self._is_adopted(own):
+            self._may_differ = False
+            if self.keyspace.tables.settings_users != NO_USERS:
+                self._last_adopted.record(own)
 
     def _poll(self) -> None:
         self._follow_restore()
@@ -184,12 +199,11 @@ class EditedUsers(Feature, Observer):
             self._expected_until_s = self.group.cron.now_s + EXPECTED_S
         if not self._is_in_force():
             return
-        self._may_differ = self._may_differ and not self._is_adopted(self._accounts.of_settings)
-        self._was_adopted |= not self._may_differ and self.group.cron.now_s >= self._expected_until_s
+        self._compare()
         if self.group.leading:
             if self._may_differ or self._votes:
                 self._count_votes()
-        elif self._may_differ and not self._abstains() and (leader := self.group.leader()) is not None:
+        elif self._may_differ and (leader := self.group.leader()) is not None:
             is_due = leader != self._voted_to or self.group.cron.now_s - self._voted_at_s >= VOTE_EVERY_S
             if is_due and self.group.links.online(leader):
                 self._voted_to = leader
@@ -198,16 +212,19 @@ class EditedUsers(Feature, Observer):
 
     def _send_vote(self, peer: str) -> None:
         is_saved = self.settings.node.id in self._saved
-        self.group.channel.send(peer, UsersVote(self._accounts.of_settings.plain(), is_saved))
+        vote = UsersVote(self._accounts.of_settings.plain(), is_saved, tuple(self._last_adopted.digests))
+        self.group.channel.send(peer, vote)
 
     def _on_vote(self, peer: str, vote: UsersVote) -> None:
         self._votes[peer] = SettingsUsers.from_plain(vote.settings)
+        self._had[peer] = vote.had
         if vote.is_saved:
             self._saved.add(peer)
 
     def _forget_vote(self, peer: str) -> None:
         """Forget a peer's vote, because the peer may come back with other settings."""
         self._votes.pop(peer, None)
+        self._had.pop(peer, None)
         self._saved.discard(peer)
 
     def _count_votes(self) -> None:
@@ -216,7 +233,7 @@ class EditedUsers(Feature, Observer):
             return
         self._votes = {peer: vote for peer, vote in self._votes.items() if not self._is_adopted(vote)}
         me = self.settings.node.id
-        votes = self._votes if self._abstains() else {**self._votes, me: self._accounts.of_settings}
+        votes = {**self._votes, me: self._accounts.of_settings}
         # A node that has joined since a restore does not know the restore's id.
         restore_id = max((vote.restore_id for vote in votes.values()), default="")
         nodes_of = defaultdict[SettingsUsers, set[str]](set)
@@ -224,15 +241,15 @@ class EditedUsers(Feature, Observer):
             nodes_of[replace(vote, restore_id=restore_id)].add(node)
         voters = driver.core.configuration.voters or {me}
         for wanted, nodes in nodes_of.items():
-            if len(nodes & voters) >= majority(len(voters)) and not self._is_adopted(wanted):
+            if len(nodes & voters) < majority(len(voters)) or self._is_adopted(wanted):
+                continue
+            if not all(self._is_left_behind(node, wanted) for node in nodes & voters):
                 is_saved = len(nodes & voters & self._saved) >= majority(len(voters))
                 self._log_adoption(wanted, is_alone=len(voters) == 1, is_saved=is_saved)
 
     def _log_adoption(self, wanted: SettingsUsers, *, is_alone: bool, is_saved: bool) -> None:
         current = self.keyspace.tables.users
         before = self.keyspace.tables.settings_users
-        if is_alone and is_outvoted(current, before, wanted):
-            return
         # The cluster has had saved users already. As an edit, they would undo the commands since ACL SAVE.
         users, adopted = adopt(current, replace(before, users=wanted.users) if is_saved else before, wanted)
         names = sorted(name for name in {*current, *users} if current.get(name) != users.get(name))
@@ -285,5 +302,5 @@ class EditedUsers(Feature, Observer):
                 yield "users_not_adopted", "restore"
         elif self._is_in_force() and self.keyspace.feature_level >= EDITED_USERS and tables.users:
             adopted = tables.settings_users
-            if adopted.users not in (None, own.users) or is_outvoted(tables.users, adopted, own):
+            if adopted.users not in (None, own.users) or self._is_left_behind(self.settings.node.id, own):
                 yield "users_not_adopted", "edit"

@@ -17,7 +17,6 @@ from typing import Final
 from ironkv.errors import LOADING, NotAvailable, ReplyError
 from ironkv.features.cluster.status import raft_status
 from ironkv.server.client import Client
-from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.server import Server
 
 UNCONFIRMED: Final = (
@@ -31,12 +30,12 @@ RETRY_S: Final = 0.05
 class StaleDenials:
     """Decides whether a denial by this node's users may reach a client."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, expects_edit: Callable[[], bool]) -> None:
+        """`expects_edit` returns whether the cluster is probably about to adopt this node's settings."""
         self._group = server.group
         self._reads = server.reads
         self._freshness_checks = server.freshness_checks
-        self.expects_edit = ExtensionPoint[Callable[[], bool]]("StaleDenials.expects_edit", lambda: False)
-        """Returns whether the cluster is probably about to adopt the users of this node's settings."""
+        self._expects_edit = expects_edit
 
     def waits_for_catch_up(self, client: Client) -> bool:
         """Return whether a denied request must wait until this node has caught up, and then be checked again.
@@ -44,7 +43,7 @@ class StaleDenials:
         This also begins the wait. So call it only from the function that runs the request (an `Executor`).
         After True, that function must return False, which leaves the request in the client's queue.
         """
-        if self.expects_edit.current():
+        if self._expects_edit() and self._group.leader() is not None:
             client.suspend("edit of the users")
             self._group.scheduler.call_later(RETRY_S, client.resume)
             return True

@@ -18,8 +18,8 @@ connection would keep its rights forever. Four rules prevent this:
   outdated rules. So each change of users closes the connections that lack the permission for them.
 
 An edit of the settings is stricter than a command. In Redis, the restart closes all connections, and the old
-password never works again. Here, a restarted node accepts it until the cluster has adopted the edit. So the
-adoption closes the connections that have logged in with a password that it removes.
+password never works again. Here, the nodes restart in turn, and accept it until the cluster has adopted the
+edit. So the adoption closes the connections that have logged in with a password that it removes.
 """
 
 from __future__ import annotations

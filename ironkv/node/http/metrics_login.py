@@ -24,7 +24,7 @@ def may_see_names(node: Node, user: bytes, password: bytes, client: str) -> bool
         return False
     accounts = node.features.authorizer.accounts
     account = accounts.user(user)
-    if account is None or not accounts.accepts(user, password):
+    if account is None or not node.features.authorizer.accepts(user, password):
         line = f"addr={client} cmd=/metrics".encode()
         accounts.log.add(Reason.AUTH, b"toplevel", b"AUTH", user, line, int(clock.wall_ms()))
         node.features.audit.record_refusal(user, client, "HTTP", "WRONGPASS")

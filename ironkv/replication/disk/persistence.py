@@ -131,8 +131,7 @@ class Persistence:
             self.directory.close()
             raise
         loss = self.journal.loss
-        self.began_empty = is_empty = self.journal.hard is None
-        """Whether this process has found no journal, as at a node's first start."""
+        is_empty = self.journal.hard is None
         self.mismatch = None if is_empty else loss or find_mismatch(self.journal, self.snapshots)
         """Reason why the journal has lost writes, or is not the one of the newest snapshot; or None."""
         missing = is_empty and (self.snapshots.newest is not None or loss is not None)

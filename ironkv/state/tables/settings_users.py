@@ -6,10 +6,19 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ironkv.state.tables.table import Table, TableFields
 from ironkv.state.tables.users import User
+
+
+class RemovedLine(NamedTuple):
+    """A user that an edit has taken out of the settings, after commands had changed or deleted it."""
+
+    line: User
+    """The user as the settings had it."""
+    left: User | None
+    """The user as the commands had left it. None if they had deleted it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,23 +33,31 @@ class SettingsUsers:
     """Id of the last `ironkv restore` that has written the data, if any (`user_edits.restore_id_for`)."""
     outvoted: tuple[bytes, ...] = ()
     """Digests of the former values of `users` and `requirepass` that several voters have replaced."""
+    removed: tuple[RemovedLine, ...] = ()
+    """The removed lines that would undo a command if they simply returned, in the order of their names."""
 
     def plain(self) -> list[Any]:
         """Return the fields as lists, for a snapshot, an entry or a message. `from_plain` is the reverse."""
         users = None if self.users is None else [user.plain() for user in self.users]
-        return [users, self.requirepass, self.restore_id.encode(), *self.outvoted]
+        removed = [[line.plain(), left and left.plain()] for line, left in self.removed]
+        return [users, self.requirepass, self.restore_id.encode(), *self.outvoted, *removed]
 
     @classmethod
     def from_plain(cls, plain: list[Any]) -> SettingsUsers:
         """Create the object from the lists of `plain`. Raises ValueError or TypeError for invalid ones."""
-        users, hashes, restore_id, *outvoted = plain
-        if not all(type(each) is bytes for each in (restore_id, *outvoted, *(hashes or ()))):
+        users, hashes, restore_id, *rest = plain
+        outvoted = [each for each in rest if type(each) is bytes]
+        if not all(type(each) is bytes for each in (restore_id, *(hashes or ()))):
             raise TypeError("not the users of the settings")
         return cls(
             None if users is None else tuple(map(User.from_plain, users)),
             None if hashes is None else tuple(hashes),
             restore_id.decode(),
             tuple(outvoted),
+            tuple(
+                RemovedLine(User.from_plain(line), None if left is None else User.from_plain(left))
+                for line, left in rest[len(outvoted) :]
+            ),
         )
 
 

@@ -3,19 +3,13 @@
 from tests.mutation.plant import WHOLE, Plant
 
 TESTS = ("tests/features/acl/test_edited_users.py",)
+REVOKED = ("tests/features/acl/test_revoked_users.py",)
 PLANTS = (
     Plant(
         "edited users: forgotten settings open the cluster",
         "state/commands/acl/user_edits.py",
         "        default = old_default\n",
         "        pass\n",
-        TESTS,
-    ),
-    Plant(
-        "edited users: the only remaining node undoes an edit",
-        "features/acl/edited_users.py",
-        "if is_alone and is_outvoted(current, before, wanted):",
-        "if False:",
         TESTS,
     ),
     Plant(
@@ -28,8 +22,8 @@ PLANTS = (
     Plant(
         "edited users: one node's settings are adopted",
         "features/acl/edited_users.py",
-        "len(nodes & voters) >= majority(len(voters))",
-        "len(nodes & voters) >= 1",
+        "len(nodes & voters) < majority(len(voters))",
+        "len(nodes & voters) < 1",
         (*TESTS, WHOLE),
     ),
     Plant(
@@ -70,23 +64,51 @@ PLANTS = (
     Plant(
         "edited users: the new password is wrong until the votes are in",
         "features/acl/stale_denials.py",
-        "if self.expects_edit.current():",
+        "if self._expects_edit() and self._group.leader() is not None:",
         "if False:",
         TESTS,
     ),
     Plant(
-        "edited users: a change of members undoes an edit",
+        "edited users: stale settings of a majority undo an edit",
         "features/acl/edited_users.py",
-        "if self._was_adopted and",
-        "if False and",
-        TESTS,
+        "if not all(self._is_left_behind(node, wanted) for node in nodes & voters):",
+        "if True:",
+        (*REVOKED, WHOLE),
     ),
     Plant(
         "edited users: new nodes without users delete them",
-        "features/acl/edited_users.py",
-        "return self.group.persistence.began_empty and",
-        "return False and",
-        TESTS,
+        "state/commands/acl/user_edits.py",
+        "if adopted.users and not wanted.users:",
+        "if False:",
+        REVOKED,
+    ),
+    Plant(
+        "edited users: a late start with a replaced edit takes the next one back",
+        "state/commands/acl/user_edits.py",
+        "doubtful.union(adopted.outvoted).isdisjoint",
+        "doubtful.isdisjoint",
+        REVOKED,
+    ),
+    Plant(
+        "edited users: a returning line undoes commands",
+        "state/commands/acl/user_edits.py",
+        " and _shares_login(line, after[name]):",
+        " and False:",
+        REVOKED,
+    ),
+    Plant(
+        "edited users: a returning requirepass undoes commands",
+        "state/commands/acl/user_edits.py",
+        "wanted.requirepass or adopted.requirepass or ()",
+        "wanted.requirepass",
+        REVOKED,
+    ),
+    Plant(
+        "edited users: a removed password works until the votes are in",
+        "features/acl/authorization.py",
+        "return expected is None or admits(",
+        "return True or admits(",
+        REVOKED,
     ),
     Plant(
         "edited users: the saved file is an edit at the next start",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from pathlib import Path
 
 import pytest
@@ -90,34 +89,6 @@ def test_a_majority_decides_whoever_leads(make_cluster: Maker) -> None:
     cluster.elect("node1")
     cluster.advance(2_500)
     assert valid(cluster, "app", "old", "new") == ["new"]
-
-
-def test_new_nodes_without_users_delete_none(make_cluster: Maker) -> None:
-    cluster = started(make_cluster, users=APP)
-    cluster.server = {}
-    for name in ("node2", "node3"):
-        cluster.crash(name)
-        shutil.rmtree(cluster.path / name)
-        cluster.heal(lose=True)
-        cluster.boot(name).advance(3_000)
-    assert valid(cluster, "app", "old") == ["old"]
-    assert b"users_not_adopted:edit" in cluster.nodes["node2"].client().ask("INFO health")[0]
-
-
-def test_a_change_of_members_undoes_no_edit(make_cluster: Maker) -> None:
-    cluster = started(make_cluster, 5, users=APP)
-    cluster.advance(3_000)
-    for name in ("node2", "node3", "node1"):
-        restart(cluster, name, users=NEW_APP)
-    cluster.elect("node1")
-    for name in ("node2", "node3"):
-        assert ask(cluster, f"RAFT REMOVE {name}") == [b"OK"]
-        cluster.crash(name)
-    cluster.advance(3_000)
-    assert valid(cluster, "app", "old", "new") == ["new"]
-    for name in ("node4", "node5"):  # with a restart, the operator takes the edit back
-        restart(cluster, name, users=APP)
-    assert valid(cluster, "app", "old", "new") == ["old"]
 
 
 def test_vote_ends_with_its_process(make_cluster: Maker) -> None:

@@ -131,7 +131,8 @@ class Checks:
                 must(
                     FIRST_USER in users, f"entry {index} has changed a user before the first ones were logged"
                 )
-                self.cluster.user_edits.check_adopted(users[FIRST_USER])
+                voters = len(process.group.machine.membership[1].voters)
+                self.cluster.user_edits.check_adopted(users[FIRST_USER], index, voters)
             is_sound = self.cluster.planted or not process.state_machine.failed_effects
             must(is_sound, f"an effect of entry {index} fails on {computer.name}, whose state is right")
             self.has_withheld |= process.state_machine.suspect_index > 0

@@ -2,6 +2,9 @@
 
 A node has the edit from its next start on. Each version of the settings gives the user another key pattern.
 The cluster may adopt a version only if most voters have started with it, and must do so in the end.
+
+In some runs, all machines that join have the first version, or no users, and no edit reaches them. Nobody ever
+takes an edit back, so the cluster must not return to a version that several voters have replaced.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from ironkv.raft.voters import majority
 from ironkv.state.tables.users import User
 from tests.sim.checks import must
+from tests.sim.whole import seeds
 from tests.sim.whole.checks import FIRST_USER
 
 if TYPE_CHECKING:
@@ -37,9 +41,23 @@ class UserEdits:
         self._first: int | None = None
         """Version of the first users, which the first leader logs by itself."""
         self._adopted: set[int] = set()
+        self._outvoted: set[int] = set()
+        self._latest = 0, 0
+        """(Index, version) of the newest entry that any node has applied."""
+        self._template = cluster.knobs.chance("template").choice(("current", "first", "no users"))
+        """Users of the machines that join."""
+        if cluster.seed in seeds.WITHOUT_USER_EDITS:
+            self._template = "current"
+
+    def _is_stale(self, name: str) -> bool:
+        return self._template != "current" and name not in self._cluster.founders and bool(self._adopted)
 
     def setting_for(self, computer: Computer) -> str:
         version = self._on_disk[computer.name]
+        if self._is_stale(computer.name):
+            if self._template == "no users":
+                return ""
+            version = self._first or 0
         self._started_with[version].add(computer.name)
         return f"{FIRST_USER.decode()} on >secret %R~k %R~version{version} +get"
 
@@ -53,12 +71,18 @@ class UserEdits:
             if self._chance.random() < REACHED:
                 self._on_disk[name] = self._newest
 
-    def check_adopted(self, user: User) -> None:
-        """Check the user as some node has it after an entry."""
+    def check_adopted(self, user: User, index: int, voters: int) -> None:
+        """Check the user as some node has it after the entry at `index`."""
         version = version_of(user)
         self._adopted.add(version)
         if self._first is None:
             self._first = version
+        if index > self._latest[0]:
+            must(version not in self._outvoted, f"stale settings have brought back the users {version}")
+            # The leader may have counted one voter less.
+            if self._latest[0] and self._latest[1] != version and voters > 2:
+                self._outvoted.add(self._latest[1])
+            self._latest = index, version
         if version != self._first and not self._cluster.changing:
             needed = majority(len(self._cluster.founders))
             must(len(self._started_with[version]) >= needed, f"a minority's users are adopted: {version}")
@@ -68,12 +92,7 @@ class UserEdits:
         assert leader.process is not None
         voters = leader.core.configuration.voters
         processes = [self._cluster.computers[name].process for name in voters]
-        versions = Counter(
-            version_of(each.features.authorizer.accounts.of_file[FIRST_USER]) for each in processes if each
-        )
-        ((version, count),) = versions.most_common(1)
-        # A single voter does not return to a version that several voters have replaced.
-        may_be_outvoted = len(voters) == 1 and version in self._adopted
-        if count >= majority(len(voters)) and not may_be_outvoted:
-            adopted = version_of(leader.process.keyspace.tables.users[FIRST_USER])
-            must(adopted == version, f"most voters have the users {version}, but the cluster has {adopted}")
+        files = [each.features.authorizer.accounts.of_file for each in processes if each]
+        for version, count in Counter(version_of(each[FIRST_USER]) for each in files if each).items():
+            is_due = count >= majority(len(voters)) and version not in self._adopted
+            must(not is_due, f"most voters have the users {version}, but the cluster has not adopted them")

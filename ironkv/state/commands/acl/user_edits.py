@@ -6,16 +6,19 @@ example, if it narrows the commands, a password that ACL SETUSER has replaced st
 
 Where an edit and a command have changed the same part, the stricter one wins. What a command has taken away
 stays away, unless the edit adds it. What a command has added stays only if the edit takes nothing away.
+
+A start without the users looks like an edit that removes them. So the cluster remembers a removed line if
+commands have changed its user. A line that returns is an edit of the remembered one, and undoes no command.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from hashlib import sha256
 from typing import Final, TypeAlias, TypeVar
 
-from ironkv.state.tables.settings_users import SettingsUsers
+from ironkv.state.tables.settings_users import RemovedLine, SettingsUsers
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, Selector, User
 
 OUTVOTED_MAX: Final = 64
@@ -54,25 +57,36 @@ def is_adopted(users: Mapping[bytes, User], adopted: SettingsUsers, wanted: Sett
     """Return whether the cluster has adopted the settings `wanted`."""
     return (
         adopted.users == wanted.users
-        and adopted.requirepass == _remembered_requirepass(users, wanted)
+        and adopted.requirepass == _remembered_requirepass(users, adopted, wanted)
         and not _is_unknown_restore(adopted, wanted)
     )
 
 
-def is_outvoted(users: Mapping[bytes, User], adopted: SettingsUsers, wanted: SettingsUsers) -> bool:
-    """Return whether `wanted` has users or a `requirepass` that several voters have replaced by an edit."""
-    return not is_new_restore(users, adopted, wanted) and not _digests(wanted).isdisjoint(adopted.outvoted)
+def is_left_behind(
+    users: Mapping[bytes, User], adopted: SettingsUsers, wanted: SettingsUsers, had: Collection[bytes]
+) -> bool:
+    """Return whether a node's settings `wanted` differ from the cluster's although nobody has edited them.
+
+    That is assumed if they have no users, or users or a `requirepass` that several voters have replaced,
+    unless the node has had the present ones. `had` has the digests of its settings that were last adopted.
+    """
+    doubtful = digests_of(wanted).intersection(adopted.outvoted)
+    if adopted.users and not wanted.users:
+        doubtful |= digests_of(SettingsUsers())
+    is_edited = bool(had) and doubtful.union(adopted.outvoted).isdisjoint(had)
+    return bool(doubtful) and not is_edited and not is_new_restore(users, adopted, wanted)
 
 
 def with_outvoted(before: SettingsUsers, after: SettingsUsers, *, is_alone: bool) -> SettingsUsers:
     """Return `after`, with a record of what it has replaced. A single voter may take its own edit back."""
-    replaced = () if is_alone else sorted(_digests(before))
-    present = _digests(after)
+    replaced = () if is_alone else sorted(digests_of(before))
+    present = digests_of(after)
     outvoted = [each for each in (*before.outvoted, *replaced) if each not in present]
     return replace(after, outvoted=tuple(outvoted[-OUTVOTED_MAX:]))
 
 
-def _digests(settings: SettingsUsers) -> set[bytes]:
+def digests_of(settings: SettingsUsers) -> set[bytes]:
+    """Return one digest of the users, and one of `requirepass` if that is set."""
     found = {_digest(settings.requirepass)} if settings.requirepass else set()
     if settings.users is not None:
         found.add(_digest(user.image for user in settings.users))
@@ -95,8 +109,17 @@ def adopt(
         before = after
     result = {DEFAULT_NAME: DEFAULT_USER, **users}
     old_default = result[DEFAULT_NAME]
-    for name in before.keys() - after.keys():
-        result.pop(name, None)
+    removed = {each.line.name: each for each in adopted.removed}
+    for name in _lines(before) - _lines(after):
+        left = old_default if name == DEFAULT_NAME else result.pop(name, None)
+        if left != before[name] or name == DEFAULT_NAME:  # `default` outlasts its line, and may still change
+            removed[name] = RemovedLine(before[name], left)
+    returned = {name: removed.pop(name) for name in _lines(after) & removed.keys()}
+    for name, (line, left) in returned.items():
+        if name not in _lines(before) and _shares_login(line, after[name]):
+            before[name] = line
+            if left is not None:
+                result[name] = _with_later_passwords(left, result.get(name), adopted)
     for name, user in after.items():
         # Settings that do not name `default` must not enable it, not even in a restore.
         if name not in before or (is_restore and user != DEFAULT_USER):
@@ -120,7 +143,9 @@ def adopt(
     if not users and result == {DEFAULT_NAME: DEFAULT_USER}:  # an empty table awaits the first users
         result = {}
     restore_id = wanted.restore_id or adopted.restore_id
-    return result, SettingsUsers(wanted.users, _remembered_requirepass(result, wanted), restore_id)
+    requirepass = _remembered_requirepass(result, adopted, wanted)
+    kept = tuple(removed[name] for name in sorted(removed))
+    return result, SettingsUsers(wanted.users, requirepass, restore_id, removed=kept)
 
 
 def would_open(settings: SettingsUsers) -> bool:
@@ -135,15 +160,35 @@ def _by_name(settings: SettingsUsers) -> dict[bytes, User]:
     return {DEFAULT_NAME: DEFAULT_USER} | {user.name: user for user in settings.users or ()}
 
 
+def _lines(users: Mapping[bytes, User]) -> set[bytes]:
+    """Return the names of the users that the settings define. `default` may be there without a line."""
+    return {name for name, user in users.items() if user != DEFAULT_USER}
+
+
+def _shares_login(former: User, line: User) -> bool:
+    """Return whether a line continues a former one. With only new passwords, it is another user's line."""
+    return not line.passwords or not set(line.passwords).isdisjoint(former.passwords)
+
+
+def _with_later_passwords(left: User, current: User | None, adopted: SettingsUsers) -> User:
+    """Return the user of a removed line, with any passwords that a command has set since the removal."""
+    if current is None or current.passwords in ((), adopted.requirepass):
+        return left
+    return replace(left, nopass=False, passwords=current.passwords)
+
+
 def _is_open(user: User) -> bool:
     return user.enabled and user.nopass
 
 
-def _remembered_requirepass(users: Mapping[bytes, User], wanted: SettingsUsers) -> tuple[bytes, ...] | None:
+def _remembered_requirepass(
+    users: Mapping[bytes, User], adopted: SettingsUsers, wanted: SettingsUsers
+) -> tuple[bytes, ...] | None:
     """Return None unless a stored password hides `requirepass`, of which each node otherwise uses its own."""
     if users.get(DEFAULT_NAME, DEFAULT_USER).nopass or not _by_name(wanted)[DEFAULT_NAME].nopass:
         return None
-    return wanted.requirepass
+    # A missing `requirepass` changes nothing, so its return must not look like an edit.
+    return wanted.requirepass or adopted.requirepass or ()
 
 
 def _edited(before: User, after: User, current: User) -> User:

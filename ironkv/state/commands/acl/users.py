@@ -102,6 +102,10 @@ class Accounts:
         self.log = AclLog()
         self._plain_password = ""
 
+    def note_saved(self, users: Mapping[bytes, User]) -> None:
+        """Take the users that ACL SAVE has written as those of the settings."""
+        self.of_settings = replace(self.of_settings, users=tuple(users[name] for name in sorted(users)))
+
     def remember_password(self, password: str) -> None:
         """Remember a password from CONFIG SET requirepass, so that CONFIG GET can show it."""
         self._plain_password = password
@@ -144,7 +148,11 @@ class Accounts:
 
     def user(self, name: bytes) -> User | None:
         """Return a user according to the entries that this node has applied, or None."""
-        user = self.defined.get(name)
+        return self.user_among(self.defined, name)
+
+    def user_among(self, users: Mapping[bytes, User], name: bytes) -> User | None:
+        """Return what `user` would if these were the users of the state."""
+        user = users.get(name)
         if name != DEFAULT_NAME:
             return user
         user = user or DEFAULT_USER
@@ -176,13 +184,7 @@ class Accounts:
 
     def accepts(self, name: bytes, password: bytes) -> bool:
         """Return whether this user exists, is enabled and has this password."""
-        user = self.user(name)
-        if user is None or not user.enabled:
-            return False
-        if user.nopass:
-            return True
-        given = hashed(password)
-        return any(hmac.compare_digest(given, known) for known in user.passwords)
+        return admits(self.user(name), password)
 
     def is_setting(self, password: bytes) -> bool:
         """Return whether a password is one of this node's settings."""
@@ -200,6 +202,16 @@ class Accounts:
         user = self.user(DEFAULT_NAME)
         hashes = {_hash(each) for each in self._configured()}
         return user is not None and user.enabled and bool(hashes) and hashes.issubset(user.passwords)
+
+
+def admits(user: User | None, password: bytes | None) -> bool:
+    """Return whether a client may log in as `user` with this password, or with None without any."""
+    if user is None or not user.enabled:
+        return False
+    if user.nopass or password is None:
+        return user.nopass
+    given = hashed(password)
+    return any(hmac.compare_digest(given, known) for known in user.passwords)
 
 
 def _hash(password: str) -> bytes:
