@@ -18,6 +18,7 @@ import re
 import socket
 import ssl
 import time
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Final, Self, TypeAlias
 
@@ -31,7 +32,11 @@ PATIENCE_S: Final = 60.0
 ANSWER_S: Final = 10.0
 """Default seconds for which a command waits for its reply."""
 STATUS_S: Final = 3.0
-"""Seconds after which the search passes over a silent node. A frozen node still accepts connections."""
+"""Seconds after which the search passes over a silent node. A frozen node still accepts connections.
+
+An overloaded leader may need longer for every reply, and would never be found. So the time doubles with each
+timeout of a node, until another node answers and does not name the silent one as its leader.
+"""
 PAUSE_S: Final = 0.05
 """Seconds between two rounds of the search."""
 
@@ -73,10 +78,21 @@ class _LeaderSearch:
         """Last reason why a node could not be used."""
         self.refusal = ""
         """Last error that the commands themselves got. It is reported in preference to `obstacle`."""
+        self.timeouts: Counter[HostAndPort] = Counter()
+        """How often each node that may be the leader has failed to answer RAFT STATUS in time."""
 
     @property
     def is_over(self) -> bool:
         return time.monotonic() >= self._deadline
+
+    def timeout_s(self, node: HostAndPort, first_s: float) -> float:
+        """Return how long to wait for the status of a node. The first attempt gets `first_s` seconds."""
+        return max(first_s, min(first_s * 2.0 ** self.timeouts[node], self._deadline - time.monotonic()))
+
+    def note_leader(self, leader: Access | None) -> None:
+        """Forget the timeouts of all nodes but the leader, which a node has just named."""
+        address = None if leader is None else (leader.host, leader.port)
+        self.timeouts = Counter({node: count for node, count in self.timeouts.items() if node == address})
 
 
 class ClusterClient:
@@ -230,24 +246,28 @@ class ClusterClient:
         """Return a connection to a node that may get commands, with the database selected."""
         while True:
             try:
-                if (client := self._try_node(db, needs_leader=needs_leader)) is not None:
+                if (client := self._try_node(search, db, needs_leader=needs_leader)) is not None:
                     return client
             except (OSError, ErrorReply, InvalidReply) as error:
                 if not self._may_pass_over(error):
                     self.close()
                     raise
                 search.obstacle = self._describe(error)
+                if TimeoutError in (type(error), type(error.__context__)):  # a login raises Unreachable
+                    search.timeouts[self.access.host, self.access.port] += 1
             self._leave_node(search, None)
             self._pause_after_round(search)
 
-    def _try_node(self, db: int, *, needs_leader: bool) -> Client | None:
+    def _try_node(self, search: _LeaderSearch, db: int, *, needs_leader: bool) -> Client | None:
         """Connect to the current node, and select `db`. Return None if it should lead, but does not."""
         if self._client is None or needs_leader:
-            timeout_s = STATUS_S if len(self._nodes) > 1 else self._answer_s
+            first_s = STATUS_S if len(self._nodes) > 1 else self._answer_s
+            timeout_s = search.timeout_s((self.access.host, self.access.port), first_s)
             if self._client is None:
                 self._client = self.access.connect(timeout=timeout_s)
             self._client.set_timeout(timeout_s)
             leads = self._read_status(self._client)
+            search.note_leader(self._named_leader)
             self._is_address_confirmed = True
             if needs_leader and not leads:
                 return None

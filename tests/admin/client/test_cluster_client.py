@@ -34,6 +34,10 @@ class Nodes:
         """Failures of the next commands. An error reply is returned, and any other one ends the leader."""
         self.reply_s = 0.0
         """Seconds that the reply to a command takes."""
+        self.status_s: dict[int, float] = {}
+        """Seconds that the reply to RAFT STATUS takes, by port."""
+        self.timeouts: list[float] = []
+        """Seconds after which the client has given up on such a reply."""
         self.connected: list[int] = []
         self.received: list[int] = []
         """Port of each node that has got a command."""
@@ -66,6 +70,11 @@ class FakeConnection:
     def call(self, *command: str) -> Any:
         assert command == ("RAFT", "STATUS")
         nodes = self._nodes
+        if nodes.status_s.get(self._port, 0.0) > self._timeout_s:
+            nodes.timeouts.append(self._timeout_s)
+            if len(nodes.timeouts) > 20:
+                raise ErrorReply("ERR the test has no more patience")
+            raise TimeoutError
         if not nodes.allows_status:
             raise ErrorReply("NOPERM this user has no permissions")
         return {
@@ -106,6 +115,24 @@ def test_the_search_goes_to_the_leader_that_a_follower_names(nodes: Nodes) -> No
 def test_a_repeated_command_waits_longer_for_slow_disks(nodes: Nodes) -> None:
     nodes.reply_s = 3 * cluster_client.ANSWER_S
     assert ClusterClient(Access(port=3), patience_s=5).call("SET", "k", "v") == 3
+
+
+@pytest.mark.parametrize("slow", [[3], PORTS], ids=["the leader", "all nodes"])
+def test_the_search_waits_longer_for_overloaded_nodes(nodes: Nodes, slow: Sequence[int]) -> None:
+    client = ClusterClient(Access(port=3))
+    client.call("INFO")
+    nodes.status_s.update(dict.fromkeys(slow, 3 * cluster_client.STATUS_S))
+    assert client.call("INFO") == 3
+
+
+def test_the_search_never_waits_longer_for_a_frozen_node_that_does_not_lead(nodes: Nodes) -> None:
+    client = ClusterClient(Access(port=3))
+    client.call("INFO")
+    nodes.status_s[3] = float("inf")
+    nodes.leader = None
+    with pytest.raises(ErrorReply, match="no more patience"):
+        client.call("INFO")
+    assert set(nodes.timeouts) == {cluster_client.STATUS_S}
 
 
 def test_only_the_first_node_of_all_must_answer(nodes: Nodes) -> None:
