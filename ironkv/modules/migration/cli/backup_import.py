@@ -63,8 +63,10 @@ class BackupReading(RdbExtras, ABC):
     stored_bytes: int
     """Size of the data in a snapshot."""
 
-    def __init__(self, name: object) -> None:
+    def __init__(self, name: object, *, measures: bool) -> None:
+        """`measures` is for `prepare_flush`. Without it, the sizes stay 0, and `keys` is an upper bound."""
         super().__init__()
+        self._measures = measures
         self.name = name
         self.offset = 0
         """Number of bytes from which the keys were read so far."""
@@ -80,8 +82,7 @@ class BackupReading(RdbExtras, ABC):
     def _parts(self) -> Iterator[Keyspace]:
         """Yield keyspaces that together hold all keys. Only the last one has any tables."""
 
-    def _take(self, part: Keyspace) -> None:
-        """Measure the keys of a part, and copy its tables. Only the last part has any tables."""
+    def _measure(self, part: Keyspace) -> None:
         self.memory_bytes += part.settled_bytes() - EMPTY_BYTES
         for item in items(part):
             self.keys += 1
@@ -89,6 +90,13 @@ class BackupReading(RdbExtras, ABC):
                 self.largest_document = max(self.largest_document, item.value.size)
             if part.database(item.db).bytes_of_key(item.key) >= LARGE_BYTES:
                 self.longest_argument = max(self.longest_argument, longest_argument(item))
+
+    def _take(self, part: Keyspace) -> None:
+        """Count the keys of a part, and copy its tables. Only the last part has any tables."""
+        if self._measures:
+            self._measure(part)
+        else:
+            self.keys += sum(db.key_count() for db in part.used())
         self.libraries = [library.text for library in part.tables.libraries]
         self.catalog = INDEXES.of(part)
         self.feeds = [feed.rule for feed in FEEDS.of(part)]
@@ -112,9 +120,9 @@ class BackupReading(RdbExtras, ABC):
 class FileReading(BackupReading):
     """Contents of a backup file, of which only a part is in memory at a time."""
 
-    def __init__(self, source: BackupSource, report: Report) -> None:
+    def __init__(self, source: BackupSource, report: Report, *, measures: bool) -> None:
         """Verify the whole file, and read all but the keys. Raises FatalError, Refused, OSError."""
-        super().__init__(source.path)
+        super().__init__(source.path, measures=measures)
         self._source = source
         self.origin = f"that the cluster {source.header.cluster} had at {utc_time(source.header.made_ms)}"
         self.stored_bytes = source.size
@@ -134,7 +142,7 @@ class ArchiveReading(BackupReading):
 
     def __init__(self, url: str, options: argparse.Namespace, report: Report) -> None:
         """Replay the archive. Raises FatalError, Refused, OSError."""
-        super().__init__(url)
+        super().__init__(url, measures=options.flush)
         with ArchiveSource(url, options.identity, options.at, options.history) as source:
             index = source.chosen_index(options.at, certain=True)
             self._undone = undone = replay_without(source, options.without, index, report, options.at)

@@ -171,7 +171,7 @@ def _opened(options: argparse.Namespace, skipped: Skipped, report: Report) -> It
             if options.into:
                 raise WrongUsage("--into needs a file of Redis: use `ironkv restore` for a backup")
             backup = BackupSource(stream, path or Path("standard input"), options.identity)
-            yield FileReading(backup, report)
+            yield FileReading(backup, report, measures=options.flush)
             return
         if path is not None and path.is_file():
             report("checking the file", None)
