@@ -35,11 +35,14 @@ class Extent(NamedTuple):
     """Bytes of its compressed data."""
 
 
+def is_uncompressed_string(payload: bytes) -> bool:
+    return payload[:1] == b"\0" and payload[1:2] != b"\xc3"
+
+
 def extent(payload: bytes) -> Extent:
     """Return the extent of a payload. If the payload is corrupt, the bounds hold up to the damage."""
     size = len(payload)
-    is_uncompressed_string = payload[:1] == b"\0" and payload[1:2] != b"\xc3"
-    if is_uncompressed_string:
+    if is_uncompressed_string(payload):
         return Extent(size, 1, 0)
     compressed = 0
     for match in _compressed_strings(payload):

@@ -17,7 +17,7 @@ from typing import Final
 from ironkv.state.rdb.formats.checksum import crc64
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.modules import ModuleId
-from ironkv.state.rdb.formats.numbers import HASH_VALKEY, MODULE_2, VERSION, VERSION_VALKEY
+from ironkv.state.rdb.formats.numbers import HASH_VALKEY, MODULE_2, STRING, VERSION, VERSION_VALKEY
 from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.rdb.formats.writer import string
 from ironkv.state.rdb.values import encode, version_for
@@ -36,7 +36,8 @@ _FOOTER: Final = 10
 
 def dump(value: Value, version: int = VERSION) -> bytes:
     """Return the payload of a value. A later RDB version is used if `version` cannot hold the value."""
-    version = version_for(value, version)
+    if type(value) is not bytes:
+        version = version_for(value, version)
     return _with_footer(encode(value, version), version)
 
 
@@ -52,13 +53,12 @@ def _with_footer(content: bytes, version: int) -> bytes:
 
 def is_whole(payload: bytes) -> bool:
     """Return whether the checksum is correct and the version is supported."""
-    if len(payload) < _FOOTER or not is_readable(_version_of(payload)):
-        return False
-    return crc64(memoryview(payload)[:-8]) == int.from_bytes(payload[-8:], "little")
+    # The checksum of data that ends with its own checksum is 0.
+    return len(payload) >= _FOOTER and is_readable(_version_of(payload)) and not crc64(payload)
 
 
 def _version_of(payload: bytes) -> int:
-    return int.from_bytes(payload[-10:-8], "little")
+    return payload[-10] | payload[-9] << 8
 
 
 def with_deadlines_in_range(payload: bytes) -> bytes:
@@ -102,8 +102,11 @@ def load(payload: bytes, *, clamps: bool = False, level: int | None = None) -> V
     IronKV's maximum instead of being rejected. Raises Corrupt.
     """
     kind, source = open_value(payload)
-    value = ValueReader(_version_of(payload), clamps=clamps, level=level).read(kind, source)
-    if not source.is_at_end():
+    if kind == STRING:  # the usual value of an import, which needs less time than creating a reader
+        value: Value = source.string()
+    else:
+        value = ValueReader(_version_of(payload), clamps=clamps, level=level).read(kind, source)
+    if source.buffered:
         raise Corrupt("extra bytes after the value")
     return value
 

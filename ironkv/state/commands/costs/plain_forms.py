@@ -23,7 +23,7 @@ from ironkv.state.commands.streams.stream_claims import parse_xautoclaim
 from ironkv.state.commands.streams.stream_reads import parse_read
 from ironkv.state.commands.table import Args, cost_of_arguments, dry_run_when, small_form_of
 from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.rdb.extent import extent
+from ironkv.state.rdb.extent import extent, is_uncompressed_string
 from ironkv.state.rdb.formats import numbers
 from ironkv.state.types.hyperloglog import DENSE_SIZE
 from ironkv.state.types.stream_blocks import ACKNOWLEDGED, DELETE_REFERENCES
@@ -48,6 +48,7 @@ _PLAIN_KINDS: Final = frozenset({
     numbers.SET_LISTPACK, numbers.ZSET_2, numbers.ZSET_LISTPACK, numbers.HASH, numbers.HASH_LISTPACK,
 })  # fmt: skip
 """Types of such payloads. Streams and the types of modules have limits that only the dry run checks."""
+_ONE_ELEMENT: Final = Cost(0, WORD_BYTES)
 SLOTS_NS: Final = 1_000_000
 """Work for a pass over all slots of a database."""
 
@@ -119,6 +120,8 @@ def _short_payload(db: Database, args: Args) -> Cost | None:
     payload = args[3]
     if not (0 < len(payload) <= SHORT_PAYLOAD and payload[0] in _PLAIN_KINDS):
         return None
+    if is_uncompressed_string(payload):
+        return _ONE_ELEMENT
     _, elements, compressed = extent(payload)
     return None if compressed else Cost(0, WORD_BYTES * elements)
 

@@ -29,6 +29,7 @@ _INTEGER_MAX: Final = 20
 _NINE: Final = ord("9")
 """Highest first byte of that text."""
 
+_WRONG_TRAILER: Final = "the length of a listpack element does not match its trailer"
 _TRAILER_LIMITS: Final = (128, 16_383, 2_097_151, 268_435_455)
 """Sizes from which a trailer has one more byte. The last three are one below a power of two, as in Redis."""
 
@@ -59,12 +60,15 @@ def read_typed(blob: bytes) -> list[bytes | int]:
         if at >= last:
             break
         first = blob[at]
-        end = at + 1
         # The two usual encodings are decoded here, because a call would double their time.
         if first < 0x80:  # an unsigned integer of 7 bits
+            if blob[at + 1] != 1:
+                raise Corrupt(_WRONG_TRAILER)
             items.append(first)
-        elif first < 0xC0:  # a string with a length of 6 bits
-            end += first - 0x80
+            at += 2
+            continue
+        if first < 0xC0:  # a string with a length of 6 bits
+            end = at + first - 0x7F
             items.append(blob[at + 1 : end])
         else:
             item, end = _longer_element(blob, at)
@@ -76,7 +80,7 @@ def read_typed(blob: bytes) -> list[bytes | int]:
         backwards = _backwards(size)
         at = end + len(backwards)
         if blob[end:at] != backwards:
-            raise Corrupt("the length of a listpack element does not match its trailer")
+            raise Corrupt(_WRONG_TRAILER)
     if at != last or count not in (len(items), _MANY):
         raise Corrupt("the number of elements of a listpack does not match its header")
     return items

@@ -177,16 +177,22 @@ class ByteSource:
         raise Corrupt(f"{first:#04x} is not the first byte of a length")
 
     def string(self) -> bytes:
+        data = self._data
+        at = self._at + 1
+        if at < len(data) and (size := data[at - 1]) < 0x80:  # the usual strings are read without a call
+            if size > _SHORT_MAX:
+                size = (size & 0x3F) << 8 | data[at]
+                at += 1
+            if (end := at + size) <= len(data):
+                self._at = end
+                return data[at:end]
         first = self.byte()
-        if first < 0x40:
-            return self.take(first)
         if first < 0xC0:
             self._at -= 1
             return self.take(self.length())
         kind = first & 0x3F
-        size = _INTEGER_BYTES.get(kind)
-        if size is not None:
-            return b"%d" % int.from_bytes(self.take(size), "little", signed=True)
+        if kind in _INTEGER_BYTES:
+            return b"%d" % int.from_bytes(self.take(_INTEGER_BYTES[kind]), "little", signed=True)
         if kind != _COMPRESSED:
             raise Corrupt(f"{first:#04x} is not the first byte of a string")
         compressed = self.length()
@@ -208,10 +214,11 @@ class ByteSource:
         for _ in range(count):
             data = self._data
             at = self._at
-            if at + _SHORT_MAX >= len(data):  # the string may not be buffered completely
+            size = len(data)
+            if at + 1 >= size:
                 found.append(self.string())
-            elif (first := data[at]) <= _SHORT_MAX:
-                end = self._at = at + 1 + first
+            elif (first := data[at]) <= _SHORT_MAX and (end := at + 1 + first) <= size:
+                self._at = end
                 found.append(data[at + 1 : end])
             elif first == _INT8:
                 self._at = at + 2

@@ -9,6 +9,10 @@ from ironkv.state.integers import is_int64
 
 _INTEGER_MAX: Final = 11
 """Maximum bytes of a string that may be written as an integer of up to 32 bits."""
+_NINE: Final = ord("9")
+"""Highest first byte of such a string."""
+_INTEGER_FORMS: Final = ((b"\xc0", 1, 1 << 7), (b"\xc1", 2, 1 << 15), (b"\xc2", 4, 1 << 31))
+"""First byte, number of further bytes, and the lowest positive number that does not fit."""
 
 INT64: Final = Struct("<q")
 DOUBLE: Final = Struct("<d")
@@ -30,11 +34,17 @@ def length(number: int) -> bytes:
     return b"\x81" + number.to_bytes(8, "big")
 
 
+_SHORT: Final = 256
+_SHORT_LENGTHS: Final = tuple(map(length, range(_SHORT)))
+"""Encoded lengths of the usual strings."""
+
+
 def string(text: bytes) -> bytes:
     """Encode a string, as an integer if that is shorter."""
-    if len(text) <= _INTEGER_MAX and is_int64(text):
+    size = len(text)
+    if 0 < size <= _INTEGER_MAX and text[0] <= _NINE and is_int64(text):
         number = int(text)
-        for kind, size in ((b"\xc0", 1), (b"\xc1", 2), (b"\xc2", 4)):
-            if -(1 << 8 * size - 1) <= number < 1 << 8 * size - 1:
-                return kind + number.to_bytes(size, "little", signed=True)
-    return length(len(text)) + text
+        for kind, width, bound in _INTEGER_FORMS:
+            if -bound <= number < bound:
+                return kind + number.to_bytes(width, "little", signed=True)
+    return (_SHORT_LENGTHS[size] if size < _SHORT else length(size)) + text

@@ -6,7 +6,7 @@ A field's *deadline* is its absolute expiry time in ms, as set by HEXPIRE.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import groupby
+from itertools import chain, groupby
 from typing import Any, Final
 
 from ironkv.state.rdb.formats import listpack, numbers, ziplist
@@ -46,7 +46,7 @@ def _has_deadlines(value: Hash) -> bool:
 
 
 def _encode_hash(value: Hash) -> bytes:
-    words = [word for pair in value.pairs().items() for word in pair]
+    words = [*chain.from_iterable(value.pairs().items())]
     if value.encoding() == b"listpack":
         return typed(numbers.HASH_LISTPACK, string(listpack.write(words)))
     return typed(numbers.HASH, length(len(words) // 2), *map(string, words))

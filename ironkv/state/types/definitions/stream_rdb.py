@@ -16,7 +16,7 @@ fields, the field names, and 0. Each entry then has these elements:
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Any, Final
 
 from ironkv.state.integers import is_int64
 from ironkv.state.rdb.formats import listpack
@@ -199,15 +199,21 @@ def _block_of(key: Id, items: list[bytes | int], size: int) -> Block:
     key_ms, key_sequence = key >> 64, key & HALF_MAX
     top = key - 1
     taken = max(count + deleted, 0)
-    all_ms, sequences, contents = [], [], []
+    usual_elements = 3 + len(fields)
+    all_ms, sequences = [], []
+    contents: list[Sequence[Any]] = []
     for _ in range(taken):
         flags, ms, sequence = items[at], items[at + 1], items[at + 2]
         if not (type(flags) is int and type(ms) is int and type(sequence) is int):
             flags, ms, sequence = _number(flags), _number(ms), _number(sequence)
-        stored: Sequence[bytes | None]
+        stored: Sequence[Any]
         if flags & _SAME_FIELDS:
-            stored = _words(items, at + 3, len(fields))
-            elements = 3 + len(stored)
+            elements = usual_elements
+            stored = items[at + 3 : at + elements]
+            for item in stored:  # most entries have only strings, and need no call
+                if type(item) is int:
+                    stored = _words(items, at + 3, len(fields))
+                    break
         else:
             words = _words(items, at + 4, 2 * _number(items[at + 3]))
             stored = words[1::2] if words[::2] == fields else [None, *words]
