@@ -15,6 +15,7 @@ The remaining files hold data that is local to one node, and not replicated:
 
     size_count          the size that counts against `maxmemory`
     garbage             frees large deleted values incrementally
+    decoded_payloads    the values of RESTORE, from the dry run until the entry is applied
     counters            statistics for INFO
     accesses, victims   track the use of keys, and choose the keys to evict
 """

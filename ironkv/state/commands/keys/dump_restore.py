@@ -2,21 +2,32 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from ironkv.errors import CommandError, CommandSyntaxError, LimitExceeded
 from ironkv.modules.registry import UnknownData
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import INT64_MAX, Expiry, integer
+from ironkv.state.commands.costs.model import WORD_BYTES
 from ironkv.state.commands.deletion import expire_at_once
 from ironkv.state.commands.table import ONE_KEY, Args, Route, command
 from ironkv.state.keyspace.accesses import FREQUENCY_MAX, AccessFrequencies, AccessTimes
-from ironkv.state.keyspace.keyspace import Database
+from ironkv.state.keyspace.decoded_payloads import Decoding
+from ironkv.state.keyspace.draft import Draft
+from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.rdb import payload
+from ironkv.state.rdb.extent import extent
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.slots import slot_of
+from ironkv.state.tables import encoding_limits
 from ironkv.state.types.value_types import type_of
+from ironkv.state.types.values import Value
+
+LONG_PAYLOAD: Final = 1 << 10
+"""Bytes of a payload from which a dry run keeps the value. A shorter one is decoded quickly."""
 
 
 @command("DUMP", 2, Route.READ, "readonly @keyspace", keys=ONE_KEY)
@@ -30,7 +41,7 @@ def dump(db: Database, args: Args, now_ms: int) -> Reply:
     return None if value is None else payload.dump(value)
 
 
-class RestoreOptions(NamedTuple):
+class RestoreOptions(Struct, frozen=True):
     """The TTL and the options of RESTORE."""
 
     ttl_ms: int
@@ -59,19 +70,19 @@ def parse_restore(args: Args) -> RestoreOptions:
     replace = is_absolute = False
     idle_s = frequency = None
     at = 4
-    while at < len(args):
+    size = len(args)
+    while at < size:
         option = args[at].upper()
-        has_next = at + 1 < len(args)
         if option == b"REPLACE":
             replace = True
         elif option == b"ABSTTL":
             is_absolute = True
-        elif option == b"IDLETIME" and has_next and frequency is None:
+        elif option == b"IDLETIME" and at + 1 < size and frequency is None:
             at += 1
             idle_s = integer(args[at])
             if idle_s < 0:
                 raise CommandError("ERR Invalid IDLETIME value, must be >= 0")
-        elif option == b"FREQ" and has_next and idle_s is None:
+        elif option == b"FREQ" and at + 1 < size and idle_s is None:
             at += 1
             frequency = integer(args[at])
             if not 0 <= frequency <= FREQUENCY_MAX:
@@ -114,11 +125,12 @@ def restore(db: Database, args: Args, now_ms: int) -> Reply:
         raise CommandError("BUSYKEY Target key name already exists.")
     if not payload.is_whole(args[3]):
         raise CommandError("ERR DUMP payload version or checksum are wrong")
-    limits = db.keyspace.limits
+    keyspace = db.keyspace
+    limits = keyspace.limits
     try:
         if limits is not None:
             payload.check_limits(args[3], old, limits)
-        value = payload.load(args[3], level=db.keyspace.feature_level)
+        value = _decode(keyspace, args[3])
     except Corrupt:
         raise CommandError("ERR Bad data format") from None
     except UnknownData as error:
@@ -127,6 +139,7 @@ def restore(db: Database, args: Args, now_ms: int) -> Reply:
         raise LimitExceeded(f"ERR {error}") from None  # in the log, this request would stop every node
     if limits is not None:
         type_of(value).check_restored(value, old, limits)
+        _keep_for_apply(keyspace, args[3], value)
     deadline_ms = options.deadline_ms(now_ms)
     if deadline_ms is not None and deadline_ms > INT64_MAX:
         raise _invalid_ttl()
@@ -139,9 +152,30 @@ def restore(db: Database, args: Args, now_ms: int) -> Reply:
     if deadline_ms is not None:
         db.set_deadline(key, deadline_ms)
     db.notify(b"restore", key)
-    db.publish_overwrite(key, old, value)
-    if isinstance(db.accesses, AccessTimes) and options.idle_s is not None:
+    if old is not None:
+        db.publish_overwrite(key, old, value)
+    if options.idle_s is not None and isinstance(db.accesses, AccessTimes):
         db.accesses.set_idle(slot_of(key), key, options.idle_s)
-    elif isinstance(db.accesses, AccessFrequencies) and options.frequency is not None:
+    elif options.frequency is not None and isinstance(db.accesses, AccessFrequencies):
         db.accesses.set_frequency(slot_of(key), key, options.frequency)
     return OK
+
+
+def _decode(keyspace: Keyspace, data: bytes) -> Value:
+    """Return the value of a payload. A draft has no kept values, so a dry run measures the whole work."""
+    kept = keyspace.decoded.values
+    if kept and (value := kept.pop(_decoding(keyspace, data), None)) is not None:
+        return value
+    return payload.load(data, level=keyspace.feature_level)
+
+
+def _keep_for_apply(draft: Keyspace, data: bytes, value: Value) -> None:
+    """In a dry run, keep the value of a long payload for the real write."""
+    # Only a dry run repeats choices. A script keeps nothing, because it may be running in a thread.
+    if len(data) >= LONG_PAYLOAD and isinstance(draft, Draft) and draft.repeats_choices:
+        size, elements, _ = extent(data)
+        draft.below.decoded.keep(_decoding(draft, data), value, size + WORD_BYTES * elements)
+
+
+def _decoding(keyspace: Keyspace, data: bytes) -> Decoding:
+    return Decoding(data, keyspace.feature_level, encoding_limits.active)
