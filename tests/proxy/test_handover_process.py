@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import subprocess
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -16,6 +17,7 @@ from ironkv.admin.client.connection import encode
 from ironkv.admin.local.cluster import TIMEOUT
 from ironkv.proxy.client.passed_client import FORMAT
 from ironkv.proxy.program import socket_handover
+from ironkv.proxy.program.process import DRAIN_S
 from ironkv.proxy.program.sockets import ListeningSockets
 from ironkv.system.listening import listen_unix
 from ironkv.testing import wait_for
@@ -150,3 +152,36 @@ def test_a_successor_that_serves_no_client(
     assert old.wait(TIMEOUT) == 0
     expected = f"closing 1 clients instead of passing them, because the new proxy {reason}"
     assert (expected if reason else "passed 1 clients") in "".join(capfd.readouterr())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_replaced_proxy_outlasts_an_outage(
+    proxies: Proxies,  # noqa: F811
+    is_stopped: bool,
+    capfd: pytest.CaptureFixture[str],
+) -> None:
+    """Only the old proxy can get the reply to a pop that it has sent, so its exit would lose the job."""
+    server = proxies.server
+    old = proxies.start("--failover-timeout=1", server.address)
+    wait_for(proxies.listed, "the proxy runs", pause=0.2)
+    with proxies.connect() as worker, server.connect() as operator:
+        worker.sendall(b"RPUSH jobs a\r\n")
+        expect(worker, b":1\r\n")
+        operator.call("CLIENT", "PAUSE", 60_000, "WRITE")  # keeps the pop in flight until the outage
+        worker.sendall(b"LPOP jobs\r\n")
+        proxies.replace()
+        wait_for(lambda: "a new proxy has taken over" in capfd.readouterr().err, "the new proxy runs")
+        server.pause()
+        try:
+            with pytest.raises(subprocess.TimeoutExpired):
+                old.wait(2 * DRAIN_S)
+            if is_stopped:
+                old.terminate()
+                assert old.wait(TIMEOUT) == 0
+                return
+        finally:
+            server.resume()
+        operator.call("CLIENT", "UNPAUSE")
+        expect(worker, b"$1\r\na\r\n")
+        assert old.wait(TIMEOUT) == 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import os
 import signal
 import socket
@@ -38,6 +39,8 @@ CONNECT_S: Final = 5.0
 """Maximum seconds for connecting to a node, including the TLS handshake, but not the lookup of its name."""
 DRAIN_S: Final = 5.0
 """Maximum seconds that a stopping proxy waits for the replies in flight, unless it has a successor."""
+CUT_OFF_S: Final = 300.0
+"""Seconds for which a replaced proxy waits while no node answers it. Its addresses may be out of date."""
 GRACE_S: Final = 1.0
 """Seconds for which a proxy with a successor still serves after it has accepted its last connection.
 
@@ -460,6 +463,7 @@ class _ProxyProcess:
                 self._stop_http()
             await asyncio.sleep(SETTLE_S)
             if self._successor is not None:
+                self._stopping.clear()  # from now on, it stands for a signal
                 with self._successor:
                     await socket_handover.pass_clients(self._successor, proxy, self._let_go)
             await self._wait(
@@ -469,7 +473,15 @@ class _ProxyProcess:
         proxy.drain()
         # These polls tell the nodes that this proxy exits on purpose.
         last_polls = {shard.tracker: shard.tracker.request_poll() for shard in proxy.shards.all}
-        await self._wait(lambda: not (proxy.clients or any(map(is_delivering, transports))), limit_s)
+
+        def is_drained() -> bool:
+            return not (proxy.clients or any(map(is_delivering, transports)))
+
+        await self._wait(lambda: is_drained() or self._outlasts_outage(), limit_s)
+        while self._outlasts_outage():
+            log.warning("staying until the outage ends, to answer %d clients", proxy.waiting_clients())
+            await self._wait(lambda: not self._outlasts_outage(), math.inf)
+            await self._wait(lambda: is_drained() or self._outlasts_outage(), limit_s)
         if late := [each for each in transports.values() if not each.closing]:
             log.warning("closing %d clients with unfinished requests, such as %s", len(late), late[0].address)
         for client in late:
@@ -480,6 +492,18 @@ class _ProxyProcess:
 
         await self._wait(is_done, FAREWELL_S)
         await asyncio.sleep(self._connections.passed_at + OVERLAP_S - self._network.now())
+
+    def _outlasts_outage(self) -> bool:
+        """Return whether this proxy has been replaced, and must stay for requests that wait in an outage.
+
+        Their writes may be in the log, and only this proxy's session can get the replies. Without them, each
+        pop would lose a job. The new proxy has the ports, so nobody waits for this process to exit.
+        """
+        if self._successor is None or self._stopping.is_set():
+            return False
+        shards = [shard for shard in self._proxy.shards.all if shard.is_in_outage]
+        has_hope = any(shard.tracker.nodes() or shard.silent_s < CUT_OFF_S for shard in shards)
+        return has_hope and any(client.awaits_leader for client in self._proxy.clients)
 
     async def _wait(self, condition: Callable[[], bool], limit_s: float) -> bool:
         """Wait until a condition is true, but at most for `limit_s`. Return whether it is true."""
