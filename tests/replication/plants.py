@@ -590,9 +590,9 @@ PLANTS = (
     Plant(
         "a draft accepts writes behind the end of a migration, which the replicas refuse",
         "server/dry_runs.py",
-        "            applier.apply([database, *writes])\n",
-        "            for write in writes:\n"
-        "                Applier(draft, self._handlers, draft.now_ms).apply([database, write])\n",
+        "            applier.apply(writes)\n",
+        "            for write in writes[1:]:\n"
+        "                Applier(draft, self._handlers, draft.now_ms).apply([writes[0], write])\n",
         ("tests/replication/test_batch_order.py",),
     ),
     Plant(

@@ -14,15 +14,16 @@ The batch is then *cut* at that point, and its remaining items wait for the next
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol, TypeAlias, cast
 
 from ironkv.replication.writes.batch import PREPARED, RUNNING, Batch
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.items import (
+    DraftRead,
     Later,
     NeedsState,
     Outcome,
@@ -52,20 +53,26 @@ class WriteDryRuns(Protocol):
     def take_choices(self, batch: Batch) -> None:
         """Replace writes that choose at random by `NeedsState` items, if one of those follows them."""
 
-    def run(self, batch: Batch, positions: range, draft: Draft, database: int) -> int | None:
+    def run(
+        self, batch: Batch, positions: range, draft: Draft, database: int, read: Callable[[], bool]
+    ) -> int | None:
         """Dry-run the items at `positions` on the draft, starting in the database with the index `database`.
 
-        None of these items is a script or another `NeedsState` item. Return None if all have run, and the
-        draft still matches what the replicas will have. If not, return the position at which the batch must
-        be cut. The method may replace an item in the batch, for example a write that exceeds a limit by its
-        error reply.
+        The only `NeedsState` items among them are `DraftRead` items. `read` answers the next of those, or
+        returns False if the batch must be cut before it.
+
+        Return None if all items have run, and the draft still matches what the replicas will have. If not,
+        return the position at which the batch must be cut. The method may replace an item in the batch, for
+        example a write that exceeds a limit by its error reply.
         """
 
 
 class Preparation:
     """Progress of running one batch's items on a draft."""
 
-    __slots__ = ("_batch", "_database", "_dry_runs", "_keyspace", "_piggybacked", "_position", "_postpone")
+    __slots__ = (
+        "_batch", "_bytes", "_database", "_dry_runs", "_keyspace", "_piggybacked", "_position", "_postpone",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -85,6 +92,8 @@ class Preparation:
         """Position of the next item."""
         self._database = 0
         """Index of the database that is selected there."""
+        self._bytes = 0
+        """Size of the effects and replies so far."""
 
     def run(self, stamp_ms: int, index: int) -> None:
         """Run the batch's items on a draft, as they will run in the log entry with this timestamp and index.
@@ -111,7 +120,6 @@ class Preparation:
     def _run_on(self, draft: Draft) -> NeedsState | None:
         """Run items on the event loop. Return the first one if it needs a thread."""
         batch = self._batch
-        size = 0
         is_unchanged = True
         while (batch.unprepared or batch.needs_dry_run) and self._position < len(batch.items):
             item = batch.items[self._position]
@@ -126,8 +134,8 @@ class Preparation:
                 self._replace(outcome)
                 is_unchanged = False
                 if isinstance(outcome, Prepared):
-                    size += len(outcome.encoded) + outcome.reply_bytes
-                    if outcome.is_void or size > EFFECTS_PER_ENTRY:
+                    self._bytes += len(outcome.encoded) + outcome.reply_bytes
+                    if outcome.is_void or self._bytes > EFFECTS_PER_ENTRY:
                         break
                     continue
             elif is_logged(item):
@@ -141,14 +149,41 @@ class Preparation:
         return None
 
     def _run_writes(self, draft: Draft) -> bool:
-        """Run the writes up to the next script. Return False if the batch must be cut where they stopped."""
-        items = self._batch.items
-        stop = self._position if self._batch.unprepared else len(items)
-        while stop < len(items) and not isinstance(items[stop], NeedsState):
-            stop += 1
-        end = self._dry_runs.run(self._batch, range(self._position, stop), draft, self._database)
+        """Run the writes up to the next script. Return False if the batch must be cut where they stopped.
+
+        The reads between the writes run in the same pass. A pass for each write would cost more than the
+        writes themselves in a pipeline such as SET, GET, SET, GET.
+        """
+        batch = self._batch
+        stop, reads = self._next_pass()
+        read = partial(self._read, draft, iter(reads))
+        end = self._dry_runs.run(batch, range(self._position, stop), draft, self._database, read)
         self._advance(stop if end is None else end)
-        return end is None
+        return end is None and self._bytes <= EFFECTS_PER_ENTRY
+
+    def _next_pass(self) -> tuple[int, list[int]]:
+        """Return the position at which the next pass over writes and reads ends, and those of its reads."""
+        batch = self._batch
+        items = batch.items
+        reads: list[int] = []
+        for position in range(self._position, len(items)) if batch.unprepared else ():
+            kind = type(items[position])
+            if kind is DraftRead:
+                reads.append(position)
+            elif kind is not list and issubclass(kind, NeedsState):
+                return position, reads
+        # Nothing depends on the writes behind the last read.
+        return reads[-1] + 1 if reads and not batch.needs_dry_run else len(items), reads
+
+    def _read(self, draft: Draft, positions: Iterator[int]) -> bool:
+        """Answer the read at the next of `positions`. Return False if it must wait for the next entry."""
+        if draft.has_chosen or self._bytes > EFFECTS_PER_ENTRY:
+            return False
+        position = next(positions)
+        result = cast(DraftRead, self._batch.items[position]).prepare(draft, 0)
+        self._batch.answer_read(position, result)
+        self._bytes += result.reply_bytes
+        return True
 
     def _advance(self, position: int) -> None:
         """Move on to a position, and follow the selections of databases on the way."""

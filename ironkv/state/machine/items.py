@@ -331,10 +331,10 @@ class NeedsState(Item):
 class DraftRead(NeedsState):
     """A read that runs on a draft, because its reply must be logged for retries (see `receipts`)."""
 
-    __slots__ = ("_answer",)
+    __slots__ = ("_answer", "_request")
 
     def __init__(self, request: Args, answer: Callable[[Draft], Reply]) -> None:
-        self.original = request
+        self.original = self._request = request
         self._answer = answer
 
     def commands(self) -> Sequence[Args | int]:
@@ -343,8 +343,8 @@ class DraftRead(NeedsState):
     def may_run(self) -> bool:
         return True
 
-    def prepare(self, draft: Draft, database: int) -> Outcome:
-        return _ReadResult(self.request, self._answer(draft))
+    def prepare(self, draft: Draft, database: int) -> Prepared:
+        return _ReadResult(self._request, self._answer(draft))
 
     def prepare_in_thread(self, draft: Draft, database: int, done: Callable[[Outcome], None]) -> None:
         done(self.prepare(draft, database))
@@ -353,11 +353,17 @@ class DraftRead(NeedsState):
 class _ReadResult(Prepared):
     __slots__ = ("_reply", "_request")
 
+    # A pipeline has one such item for each read, and each property would cost a call.
+    encoded = b""
+    is_void = False
+    is_logged = False
+    write = None
+
     def __init__(self, request: Args, reply: Reply) -> None:
-        super().__init__(b"")
+        self._effects = ()
         self._request = request
         self._reply = reply
-        self.reply_bytes = size_of(reply)
+        self.reply_bytes = len(reply) if type(reply) is bytes else size_of(reply)
 
     @property
     def request(self) -> Args:
