@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ironkv.resp.parser import GETS, SINGLE, Exact, Parser, Request
+from ironkv.resp.parser import GETS, SINGLE, Exact, Parser, ProtocolError, Request
+from tests.server.test_call_counts import calls_in
 
 
 def wire(*args: bytes) -> bytes:
@@ -120,6 +121,44 @@ def test_http_requests_are_refused(cut: int) -> None:
         stream = first + b"\r\n" + head
         pieces = [stream[at : at + cut] for at in range(0, len(stream), cut)]
         assert parse(*pieces) == (before, refused)
+
+
+WORDS = st.sampled_from([b"", b"k", b"\r\n", b"a\r\n$1\r\nb", b"\r", b"$3", b"x" * 700]) | st.binary(
+    max_size=4
+)
+DAMAGE = st.sampled_from([b"", b"0", b"+", b"\n", b"\r\n", b"-"])
+
+
+@given(
+    st.lists(st.tuples(WORDS, st.integers(1, 30)), min_size=1, max_size=8),
+    st.lists(st.integers(0, 3_000), max_size=4),
+    st.tuples(st.integers(0, 1_000), DAMAGE),
+    st.sampled_from([{}, {"bulk_max": 500}, {"request_max": 2_000}]),
+)
+def test_many_arguments_are_read_as_one_by_one(runs, cuts, damage, limits):
+    stream = wire(b"RPUSH", *(word for word, count in runs for _ in range(count))) * 2
+    stream = stream[: damage[0]] + damage[1] + stream[damage[0] :]
+
+    def read(edges):
+        exact = Exact(**{"bulk_max": 1 << 20, "request_max": 1 << 20} | limits)
+        results = []
+        try:
+            for start, end in itertools.pairwise(edges):
+                exact.feed(stream[start:end])
+                results += iter(exact.next, None)
+        except ProtocolError as error:
+            return results, str(error)
+        return results, exact.unparsed(), exact.buffered_bytes
+
+    assert read([0, *sorted(cuts), 1 << 20]) == read(range(len(stream) + 1))
+
+
+def test_a_request_that_spans_chunks_needs_no_call_for_each_argument():
+    words = [b"key:%d" % number for number in range(5_000)]
+    stream = wire(b"DEL", *words)
+    chunks = [stream[at : at + 14_480] for at in range(0, len(stream), 14_480)]
+    assert parse(*chunks) == ([[b"DEL", *words]], None)
+    assert calls_in(lambda: parse(*chunks)) < 200
 
 
 def test_a_million_keys_may_be_deleted_at_once() -> None:

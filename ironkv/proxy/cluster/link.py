@@ -16,10 +16,9 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain
 from typing import Final, NamedTuple, Protocol, TypeAlias, cast
 
-import hiredis
-
 from ironkv.proxy.cluster.large_requests import are_large, encode_in_pieces
 from ironkv.proxy.replies import PUSH
+from ironkv.resp.replies import encode as encode_reply
 from ironkv.resp.spans import ReplySplitter
 from ironkv.state.commands.table import Args
 from ironkv.system.failures import FailureLog, reason_of
@@ -137,13 +136,12 @@ def encode(requests: Iterable[Args]) -> bytes:
     """Encode requests in RESP.
 
     Every request passes through this function, so it is optimized: its loop takes a third of the time that
-    hiredis needs. Requests with many arguments are still left to hiredis, because `bytes.join` needs 80 bytes
-    of temporary memory for each piece that it joins.
+    hiredis needs. A request with many arguments is encoded like a reply that is a list of strings, in bulk.
     """
     parts = []
     for args in requests:
         if len(args) >= _TABULATED:
-            parts.append(hiredis.pack_command(tuple(args)))  # type: ignore[arg-type]
+            parts.append(encode_reply(args))
             continue
         parts.append(_ARRAY_HEADERS[len(args)])
         for word in args:
