@@ -89,7 +89,7 @@ class Info(Feature):
         return Verbatim("\r\n".join(sections).encode("utf-8", "surrogateescape"))
 
     def _text_of(self, section: str) -> str:
-        lines = "".join(f"{name}:{value}\r\n" for name, value in self.fields(section))
+        lines = "".join([f"{name}:{value}\r\n" for name, value in self.fields(section)])
         return f"# {SECTIONS[section]}\r\n{lines}"
 
     @serves("TIME")
@@ -133,9 +133,10 @@ class Info(Feature):
 
     @reports("clients")
     def _clients(self) -> Fields:
-        yield "connected_clients", len(self.server.clients.by_id)
+        clients = self.server.clients.by_id.values()
+        yield "connected_clients", len(clients)
         yield "maxclients", self.settings.limits.maxclients
-        yield "blocked_clients", sum(client.blocked for client in self.server.clients.by_id.values())
+        yield "blocked_clients", sum([each.blocked for each in clients if each.waits_for is not None])
 
     @reports("stats")
     def _stats(self) -> Fields:

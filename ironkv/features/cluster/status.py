@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ironkv.raft.configuration import Configuration
+from ironkv.raft.messages import Role
 from ironkv.replication.group import Group
 from ironkv.system import clock
 
@@ -95,7 +96,7 @@ def raft_status(group: Group) -> RaftStatus:
 
 def is_master(group: Group) -> bool:
     """Return whether this node reports itself as master: the leader, or a node without a cluster."""
-    return not group.settings.cluster.enabled or raft_status(group).role == "leader"
+    return not group.settings.cluster.enabled or (not group.loading and group.driver.core.role is Role.LEADER)
 
 
 def is_transferring(group: Group) -> bool:

@@ -17,7 +17,7 @@ which uses no cache.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence, Sized
+from collections.abc import Iterable, Sequence, Sized
 from typing import Final, TypeVar, cast
 
 from ironkv.state.slots import SLOTS
@@ -30,11 +30,11 @@ BySlot = Sequence[Sized | None]
 T = TypeVar("T")
 
 
-def in_block(by_slot: Sequence[T], block: int) -> Iterator[T]:
-    """Return the items of the per-slot list `by_slot` that belong to a block.
-
-    This does not use a slice, because the lazily copied lists on which scripts work do not support slices.
-    """
+def in_block(by_slot: Sequence[T], block: int) -> Iterable[T]:
+    """Return the items of the per-slot list `by_slot` that belong to a block."""
+    if type(by_slot) is list:
+        return by_slot[BLOCKS[block]]
+    # The lazily copied lists on which scripts work do not support slices.
     return map(by_slot.__getitem__, range(SLOTS)[BLOCKS[block]])
 
 

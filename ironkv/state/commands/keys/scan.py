@@ -32,7 +32,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from copy import copy
-from itertools import islice
+from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError, CommandSyntaxError
@@ -60,12 +60,8 @@ ENLARGED_MAX: Final = 5_000
 @command("KEYS", 2, Route.READ, "readonly @keyspace @dangerous +on_every_shard +joins_lists")
 def keys(db: Database, args: Args, now_ms: int) -> Reply:
     """Return all keys that match a pattern: KEYS pattern."""
-    matches = None if args[1] == b"*" else matcher(args[1])
-    found: list[bytes] = []
-    for slot in db.filled_slots():
-        names = db.live(slot)
-        found += names if matches is None else filter(matches, names)
-    return found
+    names = chain.from_iterable(map(db.live, db.filled_slots()))
+    return [*(names if args[1] == b"*" else filter(matcher(args[1]), names))]
 
 
 class ScanOptions(NamedTuple):
