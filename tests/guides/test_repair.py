@@ -105,6 +105,8 @@ def test_files_of_a_running_node_were_deleted(cluster: Cluster, is_alone: bool) 
         cluster.nodes.pop().kill()
     shutil.rmtree(node.data_dir / "journal")
     wait_for(lambda: "run `ironkv backup FILE" in diagnosis(node), "the doctor notices", pause=1)
+    if not is_alone:  # such a leader hands over, and a backup with --leader in that moment asks for a retry
+        cluster.wait_for_leader(other_than=node)
     Section("backup.md", "Take a backup", cluster.directory).run(
         "ironkv backup monday", options=f"-p {node.port}"
     )
