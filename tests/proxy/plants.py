@@ -340,7 +340,7 @@ PLANTS = (
     Plant(
         "resuming: a new subscription begins at an old position",
         "proxy/client/pubsub/subscription_link.py",
-        "if self._unrestored or not self._is_end:",
+        'if not part[-1][0].endswith(b"unsubscribe"):',
         "if self._unrestored or not self._names:",
         RESUMING,
     ),
@@ -492,10 +492,24 @@ PLANTS = (
         ("tests/proxy/test_shards.py",),
     ),
     Plant(
-        "subscribers: one forbidden channel refuses the request in front of it",
-        "proxy/client/responder.py",
-        "if self._subscriptions.in_flight > 1:",
-        "if False:",
+        "subscribers: an error overtakes the confirmations in front of it",
+        "proxy/client/pubsub/subscriptions.py",
+        "if not self._answered:",
+        "if True:",
+        ("tests/proxy/test_subscription_bursts.py",),
+    ),
+    Plant(
+        "subscribers: a message follows the end of its subscription",
+        "proxy/client/pubsub/subscription_link.py",
+        'self._changes += in_parts(one_by_one(b"unsubscribe", ended)',
+        'self._deferred = []; self._changes += in_parts(one_by_one(b"unsubscribe", ended)',
+        ("tests/proxy/test_subscription_bursts.py",),
+    ),
+    Plant(
+        "subscribers: confirmations are repeated after the loss of a link",
+        "proxy/client/pubsub/subscriptions.py",
+        "self._confirmed = {}\n            self._unsent = []",
+        "self._confirmed = {}",
         ("tests/proxy/test_subscription_bursts.py",),
     ),
     Plant(

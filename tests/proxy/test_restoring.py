@@ -654,7 +654,7 @@ def test_a_change_follows_the_subscriptions_that_are_being_restored(
     app.send("SUBSCRIBE new", "UNSUBSCRIBE task-11")
     cluster.advance(3_000)
     assert publisher.ask("PUBLISH new x", "PUBLISH task-11 y") == [1, 0]
-    assert [each[-1] for each in app.take()] == [13, b"last", 12, b"x"]
+    assert [each[-1] for each in app.take()] == [b"last", 13, 12, b"x"]
 
 
 @pytest.mark.parametrize("part_bytes", [1, link_setup.PART_BYTES])

@@ -154,7 +154,7 @@ def test_a_deposed_leader_begins_no_subscription(proxy: VirtualProxy, app: Appli
 
 
 @pytest.mark.parametrize(
-    ("change", "expected"), [("UNSUBSCRIBE a", [b"1", 0]), ("SUBSCRIBE b", [2, b"1"])], ids=["end", "begin"]
+    ("change", "expected"), [("UNSUBSCRIBE a", [b"1", 0]), ("SUBSCRIBE b", [b"1", 2])], ids=["end", "begin"]
 )
 def test_a_leader_that_has_stepped_down_changes_no_subscription(
     proxy: VirtualProxy, app: Application, change: str, expected: list[Any]

@@ -89,3 +89,5 @@ WITHOUT_USER_EDITS: Final = frozenset(FAILED[: FAILED.index(93148) + 1])
 """Seeds that failed before the users in the settings were edited."""
 NEVER_REPLACED: Final = frozenset(FAILED[: FAILED.index(160161) + 1])
 """Seeds that failed before the proxy passed its clients to a new one."""
+WITHOUT_MIXED_SUBSCRIPTIONS: Final = frozenset(FAILED[: FAILED.index(7193) + 1])
+"""Seeds that failed before the listener's pipelines had different requests."""
