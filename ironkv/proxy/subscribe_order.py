@@ -11,7 +11,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from itertools import chain, islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from ironkv.proxy.cluster.known_shards import KnownShards
 from ironkv.proxy.requests import plan_group
@@ -24,6 +24,12 @@ _find_channels: Final = re.compile(rb"\r\nsubscribe\r\n\$\d+\r\n([^\r]*)", re.IG
 """Returns the first channel of each SUBSCRIBE in a chunk of unparsed requests."""
 
 
+class _PendingSubscribe(NamedTuple):
+    number: int
+    arrived_at: float
+    channels: list[bytes]
+
+
 class SubscribeOrder:
     """Subscriptions that are not in effect yet, and the requests that wait for them."""
 
@@ -32,17 +38,22 @@ class SubscribeOrder:
         self._shards = shards
         self._now = now
         self._wake = wake
-        self.pending: dict[object, tuple[float, list[bytes]]] = {}
-        """Clients whose SUBSCRIBE is not in effect yet, each with (the time of its arrival, the channels)."""
+        self.pending: dict[object, _PendingSubscribe] = {}
+        """Clients whose SUBSCRIBE is not in effect yet, in the order of its arrival."""
+        self._arrivals = 0
+        """Number of the latest of them. `now` could not order them, because it moves only at each tick."""
         self.channels: Counter[bytes] = Counter()
         """Those channels of all clients."""
-        self._held: dict[object, tuple[Args, float]] = {}
-        """Clients that wait, each with (its first request, the time since which that request has waited)."""
+        self._held: dict[object, tuple[Args, int]] = {}
+        """Clients that wait, each with (its first request, `_arrivals` when that request began to wait)."""
 
     def begin(self, client: object, data: bytes) -> None:
         """Record that `data` has brought a SUBSCRIBE. Other clients' writes wait for `end`."""
         now = self._now()
-        arrived_at, channels = self.pending.setdefault(client, (now, []))
+        if client not in self.pending:
+            self._arrivals += 1
+            self.pending[client] = _PendingSubscribe(self._arrivals, now, [])
+        _, arrived_at, channels = self.pending[client]
         if now - arrived_at < SUBSCRIBING_MAX_S:  # a client that keeps subscribing must not fill memory
             found = _find_channels(data)
             channels += found
@@ -52,12 +63,12 @@ class SubscribeOrder:
         """Release the writes that wait for this client's subscriptions, if there are any."""
         if client not in self.pending:
             return
-        _, channels = self.pending.pop(client)
-        for channel in channels:
+        for channel in self.pending.pop(client).channels:
             self.channels[channel] -= 1
             if not self.channels[channel]:
                 del self.channels[channel]
-        self._wake()
+        if self._held:
+            self._wake()
 
     def forget(self, client: object) -> None:
         """Remove a client that has been closed."""
@@ -85,14 +96,14 @@ class SubscribeOrder:
         if not recorded and self.channels.keys().isdisjoint(chain.from_iterable(islice(requests, size))):
             return False
         if held is None or held[0] is not requests[0]:
-            held = requests[0], self._now()
+            held = requests[0], self._arrivals
         if not self._has_earlier_subscribe(held[1]):
             return False
         self._held[client] = held
         return True
 
-    def _has_earlier_subscribe(self, since: float) -> bool:
-        """Return whether a SUBSCRIBE from before the time `since` still delays requests.
+    def _has_earlier_subscribe(self, last: int) -> bool:
+        """Return whether a SUBSCRIBE with a number up to `last` still delays requests.
 
         A later one does not count, or a steady stream of new subscribers could hold back all writes.
         """
@@ -100,6 +111,6 @@ class SubscribeOrder:
         leader_found_at = max(shard.tracker.found_at for shard in self._shards.all)
         now = self._now()
         return any(
-            arrived_at <= since and now - max(arrived_at, leader_found_at) < SUBSCRIBING_MAX_S
-            for arrived_at, _ in self.pending.values()
+            number <= last and now - max(arrived_at, leader_found_at) < SUBSCRIBING_MAX_S
+            for number, arrived_at, _ in self.pending.values()
         )
