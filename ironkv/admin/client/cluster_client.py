@@ -26,6 +26,7 @@ from ironkv.admin.client.access import Access, StillLoading, Unreachable
 from ironkv.admin.client.connection import Argument, Client, ErrorReply, InvalidReply, Reply, mapped, maps
 from ironkv.admin.client.outcomes import GIVEN_UP, Outcome, has_cost_two_leaders, outcome_of
 from ironkv.request_rules.retry_limit import NO_TERMS, is_exhausted
+from ironkv.system.progress import AWAITS_FOUNDING
 
 PATIENCE_S: Final = 60.0
 """Default seconds for which a call waits for a leader."""
@@ -270,6 +271,8 @@ class ClusterClient:
             search.note_leader(self._named_leader)
             self._is_address_confirmed = True
             if needs_leader and not leads:
+                if not self._term:  # no election has ever reached this node
+                    search.obstacle = f"{self.access.host}:{self.access.port} {AWAITS_FOUNDING}"
                 return None
         if db != self._db:
             self._client.call("SELECT", db)

@@ -142,6 +142,13 @@ def test_only_the_first_node_of_all_must_answer(nodes: Nodes) -> None:
     assert ClusterClient(Access(), [Access(port=1), Access(port=2)]).call("PING") == 3
 
 
+def test_nodes_that_await_the_founding_are_named(nodes):
+    nodes.leader = None
+    nodes.term = 0
+    with pytest.raises(NoLeader, match=r"127\.0\.0\.1:\d is empty.*`ironkv members found`"):
+        ClusterClient(Access(port=2), patience_s=0).find_leader()
+
+
 def test_without_patience_each_node_is_asked_once(nodes: Nodes) -> None:
     nodes.leader = None
     with pytest.raises(NoLeader, match="shop was not available for 0 s: there is no leader"):
