@@ -171,9 +171,7 @@ class StaleLogins(Observer):
                 or isinstance(client, ConsoleClient)
             ):
                 continue
-            login = client.state(ProvisionalLogin)
-            password_hash = None if login is None else login.password_hash
-            if _accepts(before, password_hash) and not _accepts(after, password_hash):
+            if _loses_login(client, before, after):
                 _close_revoked(client)
 
     def keys_replaced(self, replacement: Replacement) -> None:
@@ -203,8 +201,22 @@ class StaleLogins(Observer):
             is_stale = has_skipped and (is_restricted_now or _accepts_less(before, after))
             if (login := provisional_login(client, self._freshness_checks)) is not None:
                 is_stale |= is_restricted_now or not _accepts(after, login.password_hash)
-            if is_stale or _watches_without_right(client, after):
+            if is_stale or self._is_edited_out(client, before, after) or _watches_without_right(client, after):
                 _close_revoked(client)
+
+    def _is_edited_out(self, client: Client, before: User, after: User) -> bool:
+        """Return whether a shard other than the first has lost a client's login to an edit of the settings.
+
+        Such a shard only copies the users, and sees no adoption. So it assumes one if its own settings reject
+        the login too, and have a password that the user still has, or none.
+        """
+        sharding = self._group.keyspace.slot_ownership
+        if sharding is None or sharding.is_first:
+            return False
+        line = self._accounts.user_among(self._accounts.of_file, client.user)
+        if line is None or (line.passwords and set(line.passwords).isdisjoint(after.passwords)):
+            return False
+        return _loses_login(client, before, after) and _loses_login(client, before, line)
 
 
 def _close_revoked(client: Client) -> None:
@@ -221,6 +233,12 @@ def _watches_without_right(client: Client, user: User) -> bool:
         client.state(kind) is not None and permissions_of(user).denial(find(request), request) is not None
         for kind, request in _WATCHING.items()
     )
+
+
+def _loses_login(client: Client, before: User, after: User) -> bool:
+    login = client.state(ProvisionalLogin)
+    password_hash = None if login is None else login.password_hash
+    return _accepts(before, password_hash) and not _accepts(after, password_hash)
 
 
 def _accepts(user: User, password_hash: bytes | None) -> bool:

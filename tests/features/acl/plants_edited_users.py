@@ -57,9 +57,16 @@ PLANTS = (
     Plant(
         "edited users: a login with the removed password stays",
         "features/acl/stale_logins.py",
-        "if _accepts(before, password_hash) and not",
-        "if False and not",
+        "if _loses_login(client, before, after):",
+        "if False:",
         TESTS,
+    ),
+    Plant(
+        "edited users: a login with the removed password stays at another shard",
+        "features/acl/stale_logins.py",
+        "if sharding is None or sharding.is_first:",
+        "if True:",
+        ("tests/modules/shards/node/test_edited_users.py",),
     ),
     Plant(
         "edited users: the new password is wrong until the votes are in",
