@@ -129,7 +129,7 @@ class Checks:
             self._keeps_bounds(process, receipts)
             if self.cluster.user_edits is not None and (users := process.group.keyspace.tables.users):
                 must(
-                    FIRST_USER in users, f"entry {index} has changed a user before the first ones were logged"
+                    FIRST_USER in users, f"after entry {index}, the cluster has users, but not the first one"
                 )
                 voters = len(process.group.machine.membership[1].voters)
                 self.cluster.user_edits.check_adopted(users[FIRST_USER], index, voters)

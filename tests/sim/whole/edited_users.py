@@ -3,19 +3,20 @@
 A node has the edit from its next start on. Each version of the settings gives the user another key pattern.
 The cluster may adopt a version only if most voters have started with it, and must do so in the end.
 
-In some runs, all machines that join have the first version, or no users, and no edit reaches them. Nobody ever
-takes an edit back, so the cluster must not return to a version that several voters have replaced.
+Nobody takes an edit back, so the cluster must not return to a version that several voters have replaced.
+Some runs end with `replace_by_stale_machines`, because the storm hardly ever makes stale settings a majority.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
+from collections.abc import Callable
+from random import Random
 from typing import TYPE_CHECKING, Final
 
 from ironkv.raft.voters import majority
 from ironkv.state.tables.users import User
 from tests.sim.checks import must
-from tests.sim.whole import seeds
 from tests.sim.whole.checks import FIRST_USER
 
 if TYPE_CHECKING:
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
 EDIT_EVERY_MS: Final = 1_500
 REACHED: Final = 0.75
 """Chance that an edit reaches a machine."""
+STEP_MS: Final = 100.0
+PATIENCE_MS: Final = 30_000.0
 
 
 def version_of(user: User) -> int:
@@ -44,20 +47,12 @@ class UserEdits:
         self._outvoted: set[int] = set()
         self._latest = 0, 0
         """(Index, version) of the newest entry that any node has applied."""
-        self._template = cluster.knobs.chance("template").choice(("current", "first", "no users"))
-        """Users of the machines that join."""
-        if cluster.seed in seeds.WITHOUT_USER_EDITS:
-            self._template = "current"
-
-    def _is_stale(self, name: str) -> bool:
-        return self._template != "current" and name not in self._cluster.founders and bool(self._adopted)
+        self._without_users: set[str] = set()
 
     def setting_for(self, computer: Computer) -> str:
+        if computer.name in self._without_users:
+            return ""
         version = self._on_disk[computer.name]
-        if self._is_stale(computer.name):
-            if self._template == "no users":
-                return ""
-            version = self._first or 0
         self._started_with[version].add(computer.name)
         return f"{FIRST_USER.decode()} on >secret %R~k %R~version{version} +get"
 
@@ -96,3 +91,39 @@ class UserEdits:
         for version, count in Counter(version_of(each[FIRST_USER]) for each in files if each).items():
             is_due = count >= majority(len(voters)) and version not in self._adopted
             must(not is_due, f"most voters have the users {version}, but the cluster has not adopted them")
+
+    def replace_by_stale_machines(self, voters: list[str], chance: Random) -> None:
+        """Edit the users of a healthy cluster, and replace most voters by machines without that edit."""
+        computers = [self._cluster.computers[name] for name in voters]
+        stale = self._latest[1]
+        self._newest += 1
+        for computer in computers:
+            self._on_disk[computer.name] = self._newest
+            self._restart(computer)
+        self._run_until(lambda: self._latest[1] == self._newest, "an edit of all voters is not adopted")
+        replaced = chance.sample(computers, majority(len(voters)))
+        if chance.random() < 0.5:
+            self._without_users.update(each.name for each in replaced)
+        for computer in replaced:
+            self._on_disk[computer.name] = stale
+            computer.replace_disk()
+            self._restart(computer)
+        for computer in replaced:
+            self._restart(computer)
+        self._cluster.world.run_until(self._cluster.world.now + 2 * EDIT_EVERY_MS)
+
+    def _restart(self, computer: Computer) -> None:
+        def is_back() -> bool:
+            computer.start()
+            core = computer.core
+            return core is not None and core.leader is not None and not core.recovering
+
+        computer.crash()
+        self._run_until(is_back, f"{computer.name} does not come back")
+
+    def _run_until(self, condition: Callable[[], bool], complaint: str) -> None:
+        world = self._cluster.world
+        until = world.now + PATIENCE_MS
+        while not condition():
+            must(world.now < until, complaint)
+            world.run_until(world.now + STEP_MS)

@@ -12,7 +12,7 @@ Each node of the majority has a client, which writes a value that needs a large 
 - Every request must get a reply within `REPLY_MS`, even if that is an error.
 
 Some seeds get a fault of `slowness` or of `retrying_clients` instead, which affects all nodes. Others
-end with `lost_disks`.
+end with `lost_disks`, or with the stale machines of `edited_users`.
 """
 
 from __future__ import annotations
@@ -45,6 +45,8 @@ HANGING_SHARE: Final = 0.2
 """Share of the other seeds whose disks hang under `retrying_clients`."""
 FOUNDING_SHARE: Final = 0.25
 """Share of the remaining seeds in which the voters lose their disks."""
+STALE_SHARE: Final = 0.6
+"""Share of the remaining seeds with users and fixed members in which stale machines replace most voters."""
 
 
 class Customer(Caller):
@@ -132,6 +134,11 @@ def run(cluster: Cluster) -> None:
     founding = cluster.knobs.chance("second cluster")
     if cluster.seed not in seeds.WITHOUT_PAIRS and founding.random() < FOUNDING_SHARE:
         lost_disks.run(cluster, founding)
+        return
+    stale = cluster.knobs.chance("stale machines")
+    edits = None if cluster.changing or cluster.seed in seeds.WITHOUT_USER_EDITS else cluster.user_edits
+    if edits is not None and stale.random() < STALE_SHARE:
+        edits.replace_by_stale_machines(voters, stale)
         return
     # Faults of the leader reveal more.
     candidates = voters if chance.random() < 0.2 else [name for name in voters if name != leader.name]
