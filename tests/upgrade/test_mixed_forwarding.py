@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator
+from contextlib import ExitStack
 from functools import partial
 
 import pytest
@@ -16,6 +17,7 @@ from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.testing import TIMEOUT, Cluster, Node, surroundings, wait_for
 from tests.cluster.conftest import VERY_CALM
 from tests.upgrade import PREVIOUS_COMMIT, environment_of
+from tests.upgrade.test_applications import ReplaceableProxy
 from tests.upgrade.test_rollback import install
 from tests.upgrade.test_rolling_upgrade import SETTINGS, has_one_digest, make_leader
 from tests.write_load import WriteLoad
@@ -133,6 +135,19 @@ def test_messages_pass_in_both_directions(leader: Node, follower: Node) -> None:
             subscriber.call("SUBSCRIBE", channel)
             assert publisher.pipeline([["PUBLISH", channel, number] for number in range(3)]) == [1] * 3
             assert [subscriber.read()[-1] for _ in range(3)] == [b"0", b"1", b"2"]
+
+
+def test_a_follower_counts_a_proxys_mixed_subscriptions(mixed: Cluster, client: Client) -> None:
+    with ExitStack() as stack:
+        proxy = ReplaceableProxy(stack, mixed, "new", surroundings())
+        subscriber = stack.enter_context(proxy.connect())
+        subscriber.call("SUBSCRIBE", "old")
+        replies = subscriber.pipeline([["SUBSCRIBE", "new"], ["UNSUBSCRIBE", "old"]])
+        assert replies == [[b"subscribe", b"new", 2], [b"unsubscribe", b"old", 1]]
+        counts = [b"old", 0, b"new", 1]
+        wait_for(lambda: client.call("PUBSUB", "NUMSUB", "old", "new") == counts, "the follower counts")
+        assert client.pipeline([["PUBLISH", "old", "x"], ["PUBLISH", "new", "y"]]) == [0, 1]
+        assert subscriber.read() == [b"message", b"new", b"y"]
 
 
 def test_requests_survive_a_transfer_a_stop_and_a_crash(
