@@ -166,7 +166,7 @@ class Features:
             server, pubsub, self.notifications, self.lineage, authorizer
         )
         self.acl = AclCommands(server, authorizer.accounts)
-        self.edited_users = EditedUsers(server, authorizer)
+        self.edited_users = EditedUsers(server, authorizer, self.lineage)
         self.first_users = FirstUsers(server, authorizer.accounts, self.edited_users)
         self.protected_mode = ProtectedMode(server, authorizer)
         self.scripts = scripts = Scripts(server, authorizer, pubsub, self.monitors)

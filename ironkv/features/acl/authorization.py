@@ -282,6 +282,13 @@ class Authorizer(Feature, Observer):
             ]
         )
 
+    def forget_restore(self) -> None:
+        """Stop applying this node's settings to the users, even if these equal a backup's."""
+        was_applied = self.accounts.is_restore_pending
+        self.accounts.forget_restore()
+        if was_applied:
+            self._check_all_clients()
+
     def _check_all_clients(self) -> None:
         self.users_changed(self.stale_logins.on_change())
         self._check_clients([*self.server.clients.all])

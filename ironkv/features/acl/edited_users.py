@@ -24,6 +24,7 @@ from ironkv.errors import CommandError
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.acl.last_adopted import LastAdopted
 from ironkv.raft.voters import majority
+from ironkv.replication.members.lineage import Lineage
 from ironkv.replication.peers.channel import PeerMessage
 from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.resp.quoting import decode_text
@@ -34,6 +35,7 @@ from ironkv.server.server import Fields, Server
 from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.acl.user_edits import (
     adopt,
+    are_of_restore,
     is_adopted,
     is_left_behind,
     restore_changes_users,
@@ -42,7 +44,7 @@ from ironkv.state.commands.acl.user_edits import (
 )
 from ironkv.state.commands.scripting.effects import SETTINGS_USERS, as_redis_commands
 from ironkv.state.commands.table import Args, Command
-from ironkv.state.keyspace.observers import Observer
+from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 from ironkv.state.machine.items import Effects
 from ironkv.state.tables.feature_level import EDITED_USERS, OLDEST_PEER
 from ironkv.state.tables.registry import Tables
@@ -94,9 +96,11 @@ class AwaitingRestoredUsers(Gate):
 class EditedUsers(Feature, Observer):
     """Votes for the users of this node's settings, and at the leader logs those of a majority."""
 
-    def __init__(self, server: Server, authorizer: Authorizer) -> None:
+    def __init__(self, server: Server, authorizer: Authorizer, lineage: Lineage) -> None:
         super().__init__(server)
+        self._authorizer = authorizer
         self._accounts = authorizer.accounts
+        self._lineage = lineage
         self._last_adopted = LastAdopted(self.group.persistence.directory.path)
         self._votes: dict[str, SettingsUsers] = {}
         """Last vote of each connected peer."""
@@ -130,6 +134,11 @@ class EditedUsers(Feature, Observer):
         self._follow_restore()
         if table is Tables.settings_users:  # the node may be stopped before the next poll
             self.group.scheduler.call_soon(self._compare)
+
+    def keys_replaced(self, replacement: Replacement) -> None:
+        if replacement.cause is Cause.SNAPSHOT and self._lineage.restore_id:  # it may skip changes of users
+            self._forget_restore()
+            self._follow_restore()
 
     def note_saved(self, users: dict[bytes, User]) -> None:
         """Vote for the users that ACL SAVE has written.
@@ -236,6 +245,8 @@ class EditedUsers(Feature, Observer):
         votes = {**self._votes, me: self._accounts.of_settings}
         # A node that has joined since a restore does not know the restore's id.
         restore_id = max((vote.restore_id for vote in votes.values()), default="")
+        if self.keyspace.feature_level < EDITED_USERS:  # the state cannot tell that a vote's id is outdated
+            restore_id = self._lineage.restore_id
         nodes_of = defaultdict[SettingsUsers, set[str]](set)
         for node, vote in votes.items():
             nodes_of[replace(vote, restore_id=restore_id)].add(node)
@@ -280,7 +291,17 @@ class EditedUsers(Feature, Observer):
     def _on_role_change(self) -> None:
         self._role_changed_at_s = inf
 
+    def _forget_restore(self) -> None:
+        self._lineage.forget_restore()
+        self._authorizer.forget_restore()
+
     def _follow_restore(self) -> None:
+        # Below that level, a command that returns to the backup's users would make the restore look new.
+        restore_id = self._lineage.restore_id
+        is_unrecorded = restore_id and not self.group.loading and self.keyspace.feature_level < EDITED_USERS
+        users = self.keyspace.tables.users
+        if is_unrecorded and users and not are_of_restore(users, restore_id):
+            self._forget_restore()
         clients = self.server.clients
         if not self._accounts.is_restore_pending:
             clients.open_gate(self._gate)

@@ -14,9 +14,9 @@ PLANTS = (
     ),
     Plant(
         "edited users: a restore at a held level undoes later commands",
-        "state/commands/acl/user_edits.py",
-        " and wanted.restore_id == restore_id_for(users, random)",
-        "",
+        "features/acl/edited_users.py",
+        "if is_unrecorded and",
+        "if False and",
         TESTS,
     ),
     Plant(

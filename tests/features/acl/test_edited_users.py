@@ -388,6 +388,31 @@ def test_restore_at_a_held_level(make_cluster: Maker, held: list[bool]) -> None:
     assert cluster.leader().keyspace.feature_level == EDITED_USERS
 
 
+@pytest.mark.parametrize("is_away", [False, True])
+def test_restore_at_a_held_level_lets_a_command_return_to_the_backups_users(
+    make_cluster: Maker, held: list[bool], is_away: bool
+) -> None:
+    cluster = started(make_cluster, users=APP)
+    ask(cluster, "ACL SETUSER app resetpass >new")
+    for node in cluster.nodes.values():
+        node.client().send("AUTH app new", "SAVE")
+    cluster.advance(1_000)
+    stop_as_if_restored(cluster, users=APP)
+    if is_away:
+        cluster.crash("node3")
+    cluster.elect("node1")
+    cluster.advance(2_500)
+    assert valid(cluster, "app", "old", "new") == ["old"]
+    assert ask(cluster, "ACL SETUSER app resetpass >new") == [b"OK"]
+    if is_away:
+        cluster.boot("node3")
+    cluster.advance(2_500)
+    for _ in range(3):
+        assert valid(cluster, "app", "old", "new") == ["new"]
+        restart(cluster, users=APP)
+        held.clear()
+
+
 def test_restore_at_a_held_level_that_changes_no_user(make_cluster: Maker, held: list[bool]) -> None:
     cluster = started(make_cluster, users=APP)
     stop_as_if_restored(cluster)

@@ -38,8 +38,12 @@ def is_new_restore(users: Mapping[bytes, User], adopted: SettingsUsers, wanted: 
     Below the level `EDITED_USERS`, a cluster cannot remember that it has applied them. So a restore also
     counts as complete once the users differ from those of the backup, whose digest is part of the id.
     """
-    random = wanted.restore_id.partition(":")[0]
-    return _is_unknown_restore(adopted, wanted) and wanted.restore_id == restore_id_for(users, random)
+    return _is_unknown_restore(adopted, wanted) and are_of_restore(users, wanted.restore_id)
+
+
+def are_of_restore(users: Mapping[bytes, User], restore_id: str) -> bool:
+    """Return whether the users equal those of the backup."""
+    return restore_id == restore_id_for(users, restore_id.partition(":")[0])
 
 
 def restore_changes_users(users: Mapping[bytes, User], adopted: SettingsUsers, wanted: SettingsUsers) -> bool:

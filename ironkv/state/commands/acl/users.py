@@ -106,6 +106,9 @@ class Accounts:
         """Take the users that ACL SAVE has written as those of the settings."""
         self.of_settings = replace(self.of_settings, users=tuple(users[name] for name in sorted(users)))
 
+    def forget_restore(self) -> None:
+        self.of_settings = replace(self.of_settings, restore_id="")
+
     def remember_password(self, password: str) -> None:
         """Remember a password from CONFIG SET requirepass, so that CONFIG GET can show it."""
         self._plain_password = password
