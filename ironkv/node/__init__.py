@@ -12,6 +12,7 @@ Read the files in this order:
     graceful_stop  shuts the node down without failing requests
     join           asks a running cluster to add this node
     address_check  keeps a copy of a node's disk from disturbing the original cluster
+    loading_call   tells empty nodes that the cluster exists, while this node is still loading
     busy_signal    sends heartbeats and aborts slow requests while the event loop is blocked
     stall_watch    reports a log entry that blocks the node for a minute
     http           serves metrics, health probes and the web console

@@ -33,7 +33,7 @@ POLL_S: Final = 0.05
 
 
 class AddressCheck:
-    """Compares this node's address with the address of its last start. Use it only after recovery."""
+    """Compares this node's address with that of its last start. Most methods need the recovered state."""
 
     def __init__(self, group: Group) -> None:
         self._group = group
@@ -43,6 +43,11 @@ class AddressCheck:
             self._previous = self._file.read_text(errors="replace").strip()
         except FileNotFoundError:  # the directory is new
             self._previous = ""
+
+    @property
+    def is_in_place(self) -> bool:
+        """Whether this node has last run at its present address. This is known before the recovery."""
+        return self._previous == self._address and not self._group.relocation.is_active
 
     @property
     def may_be_copy(self) -> bool:

@@ -1,13 +1,14 @@
 """Node: builds the components of one server process, starts them, and stops them in reverse order.
 
 At its start, a node locks the data directory and opens its ports. It answers clients with LOADING while it
-loads the snapshot and replays the journal, which is the Raft log on disk. Only then does the node connect to
-its peers and take part in elections, so it never reports an incomplete state to them.
+loads the snapshot and replays the journal, which is the Raft log on disk. Only then does the node take part
+in Raft, so it never reports an incomplete state to its peers.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import ssl
 from collections.abc import Callable
@@ -19,6 +20,7 @@ from ironkv.node.busy_signal import BusySignal
 from ironkv.node.features import GATES, WRAPPERS, Features
 from ironkv.node.graceful_stop import await_subscribers, hand_over, wait_until
 from ironkv.node.join import first_configuration
+from ironkv.node.loading_call import call_founders
 from ironkv.node.module_part import ModulePart, ModuleParts, merged
 from ironkv.node.ports import NodePorts, cluster_secret
 from ironkv.node.stall_watch import STOP_SIGNALS, StallWatch
@@ -30,7 +32,7 @@ from ironkv.server.console_client import ConsoleClient
 from ironkv.server.listener import Listener
 from ironkv.server.server import Server
 from ironkv.server.statistics import Statistics
-from ironkv.system.internal_errors import reporting_uncaught_errors
+from ironkv.system.internal_errors import reporting_uncaught_errors, start_task
 from ironkv.system.listening import naming_port
 from ironkv.system.systemd import sd_notify
 
@@ -133,9 +135,13 @@ class Node:
             self.certificates.watch()
         log.info("%s listens on %s, recovering its state", self.settings.node.id, self._ports.addresses)
         sd_notify("STATUS=Recovering its state")
-        if not await recover(self.group, self._stopping.is_set, lambda text: sd_notify(f"STATUS={text}")):
-            return
-        if cluster.enabled and not await AddressCheck(self.group).wait(self._stopping.is_set):
+        address = AddressCheck(self.group) if cluster.enabled else None
+        with contextlib.ExitStack() as loading:
+            if address is not None and address.is_in_place:
+                loading.callback(start_task(call_founders(self.group)).cancel)
+            if not await recover(self.group, self._stopping.is_set, lambda text: sd_notify(f"STATUS={text}")):
+                return
+        if address is not None and not await address.wait(self._stopping.is_set):
             return
         self.group.start()
         self.group.persistence.writer.attach_loop(asyncio.get_running_loop())

@@ -201,7 +201,11 @@ class StaleLogins(Observer):
             is_stale = has_skipped and (is_restricted_now or _accepts_less(before, after))
             if (login := provisional_login(client, self._freshness_checks)) is not None:
                 is_stale |= is_restricted_now or not _accepts(after, login.password_hash)
-            if is_stale or self._is_edited_out(client, before, after) or _watches_without_right(client, after):
+            if (
+                is_stale
+                or self._is_edited_out(client, before, after)
+                or _watches_without_right(client, after)
+            ):
                 _close_revoked(client)
 
     def _is_edited_out(self, client: Client, before: User, after: User) -> bool:

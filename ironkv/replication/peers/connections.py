@@ -32,6 +32,7 @@ from ironkv.replication.peers.peer_link import (
     AcceptedLink,
     DialledLink,
     FounderLink,
+    LoadingLink,
     PeerLink,
     ProbingLink,
 )
@@ -130,6 +131,8 @@ class Connections:
         self.frame_max = frame_max
         self.cluster_id = 0
         """Id of this node's cluster, as the applied log names it."""
+        self.cluster_id_for: Callable[[str], int] = lambda peer: 0
+        """Returns the id that `call_while_loading` tells a peer, or 0 to tell it nothing."""
         self.dialling_tls: ssl.SSLContext | None = None
         """TLS context for dialled connections. Accepted ones use that of the port."""
         self.failures = FailureLog()
@@ -193,6 +196,14 @@ class Connections:
         self._first_connect_until = clock.boot_s() + FIRST_CONNECT_S
         self.set_peers(self.peers, self.founders)
 
+    def call_while_loading(self, peers: Mapping[str, Address], cluster_id_for: Callable[[str], int]) -> None:
+        """Tell these peers that the cluster exists, and nothing else, until `set_peers` is called."""
+        self.cluster_id_for = cluster_id_for
+        for peer, (host, port) in peers.items():
+            self.identity.hosts[peer] = host
+            if (new := (LoadingLink, peer, host, port)) not in self._dialers:
+                self._dialers[new] = start_task(self._keep_dialled(*new))
+
     def set_peers(self, peers: Mapping[str, Address], founders: Mapping[str, Address]) -> None:
         """Dial exactly these peers and former founders from now on."""
         for link in self._accepted:
@@ -229,7 +240,7 @@ class Connections:
 
     async def _keep_dialled(self, kind: type[DialledLink], peer: str, host: str, port: int) -> None:
         # It is no failure if a former founder is gone, and its name with it.
-        resolver = Resolver() if kind is FounderLink else self.resolver
+        resolver = Resolver() if kind in (FounderLink, LoadingLink) else self.resolver
         wait = RETRY_FIRST_S
         while True:
             try:

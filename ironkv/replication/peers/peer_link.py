@@ -494,3 +494,11 @@ class FounderLink(DialledLink):
 
     def _ready(self) -> None:
         self.transport.write(wire.raft_messages([], clock.wall_ms(), 0, self.links.cluster_id))
+
+
+class LoadingLink(DialledLink):
+    """Connection on which a node that is still loading sends that message to a founder, if it needs it."""
+
+    def _ready(self) -> None:
+        if cluster_id := self.links.cluster_id_for(self.peer):
+            self.transport.write(wire.raft_messages([], clock.wall_ms(), 0, cluster_id))
