@@ -43,15 +43,22 @@ def test_interrupted_first_start_is_completed(cluster: Run, monkeypatch: pytest.
     assert cluster("start") == 0
 
 
-@pytest.mark.parametrize("words", [["start"], ["restart", "--rolling"]])
+@pytest.mark.parametrize("words", [["start"], ["restart", "--rolling"], ["status"]])
 def test_cluster_of_an_earlier_version_is_not_founded_again(
     cluster: Run, words: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert create(cluster) == 0
-    (tmp_path / "data" / "node1.founded").unlink()  # 1.0.0rc1 wrote none
+    for mark in tmp_path.glob("data/*found*"):  # 1.0.0rc1 wrote none
+        mark.unlink()
     assert cluster(*words) == 0
     assert cluster("stop") == 0
     for directory in tmp_path.glob("data/node?"):
         shutil.rmtree(directory)
     assert cluster("start") != 0
     assert "all nodes have lost their data" in capsys.readouterr().err
+    assert cluster("stop") == 0
+    if words == ["start"]:
+        shutil.rmtree(tmp_path / "data")
+    else:
+        (tmp_path / "data" / "node1.founded").unlink()
+    assert cluster("start") == 0

@@ -267,9 +267,21 @@ class ClusterDirectory:
     def locked(self) -> Iterator[None]:
         """Lock the directory, so that only one start or stop runs at a time."""
         (self.path / "data").mkdir(exist_ok=True)
+        has_marks = self.path / "data" / "marks-founded-clusters"
+        if not (self.path / local_cluster.LOCK).exists():
+            has_marks.touch()
         with (self.path / local_cluster.LOCK).open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
+            if not has_marks.exists():  # the directory is from 1.0.0rc1, where every start founded a cluster
+                for shard in self.shards(self.open()).values():
+                    note_founded(self.founded_mark(shard))
+                has_marks.touch()
             yield
+
+
+def note_founded(mark: Path) -> None:
+    mark.parent.mkdir(exist_ok=True)
+    mark.write_text("The cluster exists. Without this file, empty nodes found a new one.\n")
 
 
 def shard_name(number: int) -> str:
