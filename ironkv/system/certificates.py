@@ -271,8 +271,8 @@ def _validity(files: Files) -> dict[str, Validity]:
     trusted = _read("tls.ca_cert_file", files.authority) if files.authority else []
     needed: list[x509.Certificate] = []
     for chain in chains.values():
-        names = {each.issuer for each in chain if each}
-        if issuers := [each for each in trusted if each and each.subject in names]:
+        links = [*filter(None, chain)]
+        if issuers := [each for each in trusted if each and any(own.names_as_issuer(each) for own in links)]:
             # A renewed authority keeps its name. An intermediate certificate may expire before it.
             needed += [max(issuers, key=lambda each: each.not_after), *filter(None, chain[1:])]
     if needed:

@@ -237,14 +237,14 @@ def test_client_certificate_is_watched_and_checked(tmp_path: Path, fault: str, r
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "is_readable"),
+    ("old", "new"),
     [
-        (b"\x0c\x07trustme", b"\x14\x07tr\xfcstme", True),  # Latin-1 in a T61String
-        (b"\x0c\x07trustme", b"\x13\x07*rustme", False),  # no character of a PrintableString
-        (b"\x55\x1d\x13\x01\x01\xff", b"\x55\x1d\x13\x01\x01\x00", False),  # `critical FALSE`
+        (b"\x0c\x07trustme", b"\x14\x07tr\xfcstme"),  # Latin-1 in a T61String
+        (b"\x0c\x07trustme", b"\x13\x07*rustme"),  # no character of a PrintableString
+        (b"\x55\x1d\x13\x01\x01\xff", b"\x55\x1d\x13\x01\x01\x00"),  # `critical FALSE`
     ],
 )
-def test_certificate_that_only_openssl_accepts_is_renewed(tmp_path, caplog, old, new, is_readable):
+def test_certificate_that_only_openssl_accepts_is_renewed(tmp_path, caplog, old, new):
     def edit(file):
         der = ssl.PEM_cert_to_DER_cert(file.read_text())
         assert old in der
@@ -257,5 +257,5 @@ def test_certificate_that_only_openssl_accepts_is_renewed(tmp_path, caplog, old,
     started = Certificates(lambda: server.secret.files, server._prepare)
     assert server.installed == 1
     for each in (server.certificates, started):
-        assert [own.not_after for own in each.validity.values()] == [end] * is_readable
-    assert caplog.text.count("cannot read when tls.cert_file") == (0 if is_readable else 2)
+        assert each.validity["certificate"].not_after == end
+    assert "cannot read when" not in caplog.text

@@ -39,5 +39,18 @@ def test_root_with_a_negative_serial_number_does_not_spoil_a_bundle(der):
 
 
 def test_an_unreadable_certificate_hides_no_other(der):
-    file = pem(der.replace(VERSION_3, VERSION_3[:-1] + b"\x07")) + pem(der)
-    assert x509.parse(file) == [None, *x509.parse(pem(der))]
+    assert x509.parse(pem(der[:40]) + pem(der)) == [None, *x509.parse(pem(der))]
+
+
+@pytest.mark.parametrize("name", ["short", 64 * "x"])
+def test_all_fields_are_read_from_a_certificate_that_the_library_rejects(name):
+    def both(blob):
+        der = ssl.PEM_cert_to_DER_cert(blob.bytes().decode())
+        return x509.parse(pem(der) + pem(der.replace(VERSION_3, VERSION_3[:-1] + b"\x07")))
+
+    authority = trustme.CA(organization_name=name, organization_unit_name=name)
+    issuers = both(authority.cert_pem)
+    usual, unusual = both(authority.issue_cert("node1", not_after=END).cert_chain_pems[0])
+    assert unusual[1:] == usual[1:]
+    assert all(each.names_as_issuer(issuer) for each in (usual, unusual) for issuer in issuers)
+    assert not unusual.names_as_issuer(unusual)
