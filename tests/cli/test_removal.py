@@ -101,3 +101,15 @@ def test_rotation_with_the_old_value_in_the_operators_settings(folder: Path) -> 
         assert ironkv("init", "--dir", folder).status == 0
         settings = tomllib.loads(passwords.last_bundle(folder, ["node1"])[bundle.SETTINGS].decode())
         assert settings["cluster"].get("previous_secret") == (None if text == own else old)
+
+
+@pytest.mark.parametrize("runs_init", [False, True])
+def test_second_removal_keeps_a_password_of_admin_that_no_machine_has(folder: Path, runs_init: bool) -> None:
+    """The operator has not waited for the steps of the first removal, and has revoked the stolen password."""
+    ironkv("init", "--remove=node5", "--dir", folder)
+    (folder / "admin.secret").write_text("the-only-password-that-works\n")
+    if runs_init:
+        ironkv("init", "--dir", folder)
+    assert "the-only-password-that-works" not in secrets_on(folder, "node4")
+    assert ironkv("init", "--remove=node4", "--dir", folder).status == 0
+    assert read_secret(folder / "admin.secret") == "the-only-password-that-works"
