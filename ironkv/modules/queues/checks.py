@@ -21,8 +21,7 @@ STUCK: Final = "stuck queue"
 FILLING: Final = "filling queue"
 """Subjects of the findings. The alert rules IronKVQueueStuck and IronKVQueueFilling select them."""
 FULL_WITHIN_S: Final = 4 * 3600
-SHOWS_BUSY_WORKERS: Final = ("RQ", "BullMQ", "Sidekiq")
-"""Dramatiq is missing, because its workers write no heartbeat while their prefetch is full."""
+SHOWS_BUSY_WORKERS: Final = ("RQ", "BullMQ", "Dramatiq", "Sidekiq")
 
 
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:

@@ -159,7 +159,10 @@ def test_a_key_for_which_a_worker_waits_is_a_queue_even_after_that_worker_has_di
     assert table(single.leader())["huey.redis.app"]["idle"] == 1
     worker.vanish()
     single.advance(SECOND)
-    client.ask("ZADD huey.redis.app 1 a 2 b" if end in ("min", "max") else "LPUSH huey.redis.app a b")
+    a, b = 50 * "a", 50 * "b"
+    client.ask(
+        f"ZADD huey.redis.app 1 {a} 2 {b}" if end in ("min", "max") else f"LPUSH huey.redis.app {a} {b}"
+    )
     single.advance(20 * SECOND)
     row = table(single.leader())["huey.redis.app"]
     assert (row["next_end"], row["waiting"], row["idle"], row["unmoved_s"] >= 10) == (end, 2, 0, True)
@@ -191,8 +194,6 @@ def test_delayed_jobs_that_are_due_wait_for_a_worker(single, client):
     assert {name: (row["waiting"], row["delayed"], row["state"]) for name, row in rows.items()} == {
         "b": (2, 1, "stuck"), "dead": (2, 1, "stuck"), "full": (0, 3, "ok"),
     }  # fmt: skip
-    # A worker of Dramatiq stops its heartbeat while both its prefetches are full.
-    assert "unless all of them are busy" in warnings(single.leader())[1][1]
 
 
 def test_replies_and_locks_do_not_crowd_out_a_queue(single, client):
@@ -226,7 +227,7 @@ def test_jobs_that_look_alike_never_count_as_unmoved(single, client):
     worker = single.leader().client().send("BLPOP pings 0")
     single.advance(45 * SECOND)
     worker.vanish()
-    client.ask("RPUSH pings ping ping ping ping")
+    client.ask("RPUSH pings" + 200 * " ping")
     for _ in range(4):
         client.ask("LPOP pings", "RPUSH pings ping")
         single.advance(5 * SECOND)

@@ -55,7 +55,7 @@ class QueuesPart(ModulePart):
     """The sampling of the queues, and their reports."""
 
     def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
-        self.watch = QueueWatch(server, features.blocking)
+        self.watch = QueueWatch(server, features.blocking, features.pubsub.counts)
         self.reports = QueueReports(server, self.watch)
 
     def stats(self) -> dict[str, Any]:

@@ -14,6 +14,8 @@ from typing import Final
 import msgspec
 
 from ironkv.features.blocking.blocking import Blocking
+from ironkv.features.pubsub.subscriber_counts import SubscriberCounts
+from ironkv.features.pubsub.subscriptions import SubscriptionKind
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.modules.queues.node.waited_keys import WaitedKeys
 from ironkv.modules.queues.state.search import QueueSearch
@@ -95,8 +97,9 @@ class _PacedJob:
 class QueueWatch(Feature):
     """The queues of this shard."""
 
-    def __init__(self, server: Server, blocking: Blocking) -> None:
+    def __init__(self, server: Server, blocking: Blocking, counts: SubscriberCounts) -> None:
         super().__init__(server)
+        self._channels = counts.subscribers[SubscriptionKind.CHANNEL]
         self._waited = WaitedKeys(blocking)
         self._keys = QueueSearch(self.keyspace)
         self._sampled = SampledQueues(0, False, [])
@@ -173,7 +176,9 @@ class QueueWatch(Feature):
             if is_left_out or counts[place.kind] >= KIND_MAX.get(place.kind, QUEUES_MAX):
                 continue
             if place.db not in views:
-                views[place.db] = View(self.keyspace.database(place.db), 0, self._waited.count)
+                views[place.db] = View(
+                    self.keyspace.database(place.db), 0, self._waited.count, self._channels
+                )
             view = views[place.db]
             view.now_ms = self.group.leader_time_ms()
             before = known.get(place)

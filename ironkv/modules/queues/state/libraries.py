@@ -31,6 +31,11 @@ WORKERS_MAX: Final = 200
 """Maximum workers or running jobs that one sample examines. With more, their number is not shown."""
 DELAYED_MAX: Final = 100
 """Maximum delayed jobs of Dramatiq that one sample examines."""
+PREFETCH_STEP: Final = 50
+"""Number of which the limit on a Dramatiq worker's delayed jobs is taken to be a multiple."""
+TOKENS_MAX: Final = 100
+TOKEN_BYTES: Final = 40
+"""Maximum elements of a plain list, and bytes of the first one, with which it may be a semaphore."""
 ALIVE_MS: Final = 60_000
 """Age of a worker's heartbeat up to which the worker counts as alive."""
 ONE_OFF: Final = re.compile(rb"[0-9a-f]{8}-[0-9a-f]{4}-|[0-9a-f]{16}|pidbox|celeryev", re.IGNORECASE)
@@ -134,15 +139,25 @@ def _sample_rq(view: View, place: Place) -> Sample | None:
         sample.job_bytes = view.bytes_each(key) + view.bytes_of(b"%bjob:%b" % (prefix, newest))
         sample.queued_ms = _iso_ms(view.fields(b"%bjob:%b" % (prefix, ids[0])).get(b"enqueued_at"))
     names = view.members(b"%bworkers:%b" % (prefix, place.name), WORKERS_MAX + 1)
-    workers = [each for name in names if (each := view.fields(name)) and b"death" not in each]
     # A killed worker's hash expires after 90 s if the worker was busy, but after 8 minutes if it was idle.
-    # That of a busy SimpleWorker expires a minute after the job's timeout.
-    others = [each for each in workers if each.get(b"state") != b"busy"]
-    recent = sum(view.now_ms - (_iso_ms(each.get(b"last_heartbeat")) or 0) < ALIVE_MS for each in others)
-    busy = len(workers) - len(others)
+    # A SimpleWorker sends no heartbeat during a job, and its hash may expire much later, or during the job.
+    # But each worker listens for commands on a channel of its own.
+    busy = others = recent = 0
+    for name in names:
+        worker = view.fields(name)
+        if b"death" in worker:
+            continue
+        is_recent = view.now_ms - (_iso_ms(worker.get(b"last_heartbeat")) or 0) < ALIVE_MS
+        if worker and worker.get(b"state") != b"busy":
+            others += 1
+            recent += is_recent
+        elif view.channels is None:
+            busy += bool(worker)
+        else:
+            busy += is_recent or prefix + b"pubsub:" + name.removeprefix(prefix + b"worker:") in view.channels
     sample.is_busy = busy > 0
     if len(names) <= WORKERS_MAX:
-        sample.workers = busy + max(recent, min(len(others), sample.idle or 0))
+        sample.workers = busy + max(recent, min(others, sample.idle or 0))
     return sample
 
 
@@ -156,18 +171,41 @@ def _find_dramatiq(view: View, key: bytes) -> Iterator[Place]:
         yield Place("Dramatiq", view.database.index, name, namespace + b":")
 
 
-def _live_dramatiq_processes(view: View, prefix: bytes) -> list[bytes]:
+def _dramatiq_processes(view: View, prefix: bytes) -> tuple[list[bytes], list[bytes]]:
+    """Return the processes with a recent heartbeat, and the others. Producers are among them."""
     beats = view.structure(prefix + b"__heartbeats__", b"zset")
     if beats is None:
-        return []
-    first = max(beats.below_score(view.now_ms - ALIVE_MS), len(beats) - WORKERS_MAX)
-    return [*beats.members(first, len(beats))]
+        return [], []
+    oldest = max(len(beats) - WORKERS_MAX, 0)
+    first = max(beats.below_score(view.now_ms - ALIVE_MS), oldest)
+    return [*beats.members(first, len(beats))], [*beats.members(oldest, first)]
 
 
 def _has_dramatiq_worker(view: View, prefix: bytes, queue: bytes) -> bool:
     """Return whether a live process holds jobs of a queue."""
-    processes = view.shared(_live_dramatiq_processes, prefix)
-    return any(view.has(b"%b__acks__.%b.%b" % (prefix, each, queue)) for each in processes)
+    recent, silent = view.shared(_dramatiq_processes, prefix)
+
+    def holds_jobs(process: bytes) -> bool:
+        return view.has(b"%b__acks__.%b.%b" % (prefix, process, queue))
+
+    delayed = queue.removesuffix(b".DQ") + b".DQ"
+    return any(map(holds_jobs, recent)) or any(
+        holds_jobs(each) and _has_full_prefetch(view, prefix, each, delayed) for each in silent
+    )
+
+
+def _has_full_prefetch(view: View, prefix: bytes, process: bytes, delayed: bytes) -> bool:
+    """Return whether a process may be silent only because it holds as many delayed jobs as it may.
+
+    A worker writes its heartbeat only when it fetches or finishes a job. Its limit is unknown, but is a round
+    number: 1,000 for each thread by default. A live worker would pass on a delayed job as soon as it is due.
+    """
+    key = b"%b__acks__.%b.%b" % (prefix, process, delayed)
+    if not (held := view.length(key, b"set")) or held % PREFETCH_STEP:
+        return False
+    jobs = view.fields(prefix + delayed + b".msgs")
+    etas = (_json_number(b"eta", jobs.get(each) or b"") or 0 for each in view.members(key, DELAYED_MAX))
+    return all(eta > view.now_ms - ALIVE_MS for eta in etas)
 
 
 def _due_in_dramatiq(view: View, prefix: bytes, queue: bytes) -> list[bytes]:
@@ -383,11 +421,13 @@ def _sample_collection(view: View, place: Place) -> Sample | None:
     end = ENDS[place.detail]
     length, jobs = view.next_jobs(key, end, 2)
     head = fingerprint(jobs)
+    are_alike = length > 1 and head == fingerprint(jobs[1:])
+    may_be_tokens = 0 < length <= TOKENS_MAX and len(jobs[0]) <= TOKEN_BYTES
     return Sample(
         key,
         end,
         waiting=length,
-        heads=None if length > 1 and head == fingerprint(jobs[1:]) else (head,),
+        heads=None if are_alike or may_be_tokens else (head,),
         job_bytes=view.bytes_each(key) if length else 0,
         idle=view.blocked(key),
     )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeVar
@@ -42,7 +42,7 @@ class Sample:
     next_end: End
     waiting: int | None
     heads: tuple[int, ...] | None
-    """Fingerprint of the next job of each priority, or 0 without one. None if the jobs look alike."""
+    """Fingerprint of the next job of each priority, or 0 without one. None if these tell nothing."""
     job_bytes: int = 0
     """Memory of an average waiting job, or of the newest one if each job has its own key."""
     last_taken: int = 0
@@ -67,9 +67,15 @@ class View:
     """One database during one round of samples. A key of an unexpected type counts as missing."""
 
     def __init__(
-        self, database: Database, now_ms: int, blocked_on: Callable[[int, bytes, bytes | None], int] | None
+        self,
+        database: Database,
+        now_ms: int,
+        blocked_on: Callable[[int, bytes, bytes | None], int] | None,
+        channels: Container[bytes] | None = None,
     ) -> None:
         """`blocked_on(database, key, consumer group)` counts blocked clients. A stopped node passes None."""
+        self.channels = channels
+        """Pub/Sub channels that have a subscriber at any node; None at a stopped node."""
         self.database = database
         self.now_ms = now_ms
         self._blocked_on = blocked_on
