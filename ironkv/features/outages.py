@@ -19,6 +19,7 @@ from ironkv.features.pause import WritesPaused
 from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.request_rules.outage import FAILOVER_S, READ_S, is_for_operators
 from ironkv.server.client import Client
+from ironkv.server.connection import Connection
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 from ironkv.state.commands.table import WRITE, Args, Command
@@ -104,16 +105,29 @@ class Outages(Feature):
         The event loop reports a hang-up only after the data in front of it. So the last look before the
         requests run asks the kernel, which costs a system call for each waiting client.
         """
-        for client in [
-            each for each in self.server.clients.by_id.values() if is_last_look or each.has_hung_up
-        ]:
+        clients = [each for each in self.server.clients.by_id.values() if is_last_look or each.has_hung_up]
+        unlogged = self.group.proposals.waiting_origins() if clients else set()
+        for client in clients:
             if not (self._is_waiting(client) and client.has_input_ended()):
                 continue
             if client.is_proxied:  # after a half-close, the proxy may still want to learn the outcome
-                client.interrupt_group()
+                if client in unlogged or not self._awaits_only_writes(client):
+                    client.interrupt_group()
             else:
                 client.close_instead()
                 client.forget()  # the outage may end before the event loop reports the close
+
+    def _awaits_only_writes(self, client: Client) -> bool:
+        """Return whether a client that has ended its input waits for nothing but its submitted writes.
+
+        If these are in the log, closing the link would stop none of them. It would only lose a reply that is
+        too large to be stored, such as a job.
+        """
+        # At the end of the input, a blocked command is withdrawn unless it is popping.
+        is_popping = client.future is not None and client.future.on_end_of_input is not None
+        has_writes = bool(client.pending) or is_popping
+        has_no_more = isinstance(client, Connection) and client.ending and not client.waiting_requests
+        return self.group.leading and has_writes and has_no_more
 
     def _drop_unlogged(self) -> None:
         """Take the writes of closed connections out of the batches."""

@@ -60,6 +60,28 @@ def test_a_job_that_is_being_popped_arrives(
         assert app.is_closed
 
 
+@pytest.mark.parametrize("cause", ["replacement", "stop amid a pipeline"])
+def test_a_job_whose_pop_waits_for_hanging_disks_arrives(
+    proxy: VirtualProxy, app: Application, cause: str
+) -> None:
+    cluster = proxy.cluster
+    replacement = Replacement(proxy)
+    earlier = ["PING"] * (cause != "replacement")
+    app.ask(*earlier, "BLPOP jobs 0")
+    cluster.automatic_disk = False
+    cluster.leader().client().send(b"RPUSH jobs " + JOB)
+    cluster.advance(50)
+    if cause == "replacement":
+        replacement.step()
+    else:
+        proxy.proxy.drain()
+    cluster.advance(6_000)
+    assert proxy.proxy.shards.first.is_in_outage
+    cluster.automatic_disk = True
+    cluster.advance(1_000)
+    assert app.take() == [[b"jobs", JOB]]
+
+
 def test_a_pop_that_finds_nothing_waits_in_the_new_proxy(proxy: VirtualProxy, app: Application) -> None:
     app.send("BLPOP jobs 0")
     replace(proxy).client().ask(b"RPUSH jobs " + JOB)
