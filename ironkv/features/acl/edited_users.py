@@ -199,8 +199,8 @@ class EditedUsers(Feature, Observer):
         is_due = self._may_differ and self._is_in_force() and not self.server.catch_up.is_behind
         if is_due and self._is_adopted(own):
             self._may_differ = False
-            if self.keyspace.tables.settings_users != NO_USERS:
-                self._last_adopted.record(own)
+            if (adopted := self.keyspace.tables.settings_users) != NO_USERS:
+                self._last_adopted.record(adopted)
 
     def _poll(self) -> None:
         self._follow_restore()

@@ -85,15 +85,15 @@ PLANTS = (
     Plant(
         "edited users: new nodes without users delete them",
         "state/commands/acl/user_edits.py",
-        "if adopted.users and not wanted.users:",
-        "if False:",
+        "is_former = not wanted.users or ",
+        "is_former = ",
         REVOKED,
     ),
     Plant(
         "edited users: a late start with a replaced edit takes the next one back",
         "state/commands/acl/user_edits.py",
-        "doubtful.union(adopted.outvoted).isdisjoint",
-        "doubtful.isdisjoint",
+        "_users_digest(adopted.users) not in had",
+        "(not had or _users_digest(wanted.users) in had)",
         REVOKED,
     ),
     Plant(

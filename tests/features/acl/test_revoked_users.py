@@ -130,6 +130,18 @@ def test_node_that_starts_late_with_a_replaced_edit_takes_nothing_back(make_clus
     assert valid(cluster, "app", "old", "new") == ["new"]
 
 
+@pytest.mark.parametrize("passwords", [["r"], ["r", "s"]])
+def test_requirepass_without_effect_blocks_no_edit(make_cluster: Maker, passwords: list[str]) -> None:
+    cluster = started(make_cluster, users=APP, requirepass="r")
+    ask(cluster, "AUTH r", "CONFIG SET requirepass stored")
+    for each in passwords:
+        restart(cluster, users=APP, requirepass=each)
+    restart(cluster, users=f"default off\n{APP}", requirepass=passwords[-1])
+    for users, password in ((NEW_APP, "new"), (APP, "old")):
+        restart(cluster, users=f"default off\n{users}", requirepass="r")
+        assert valid(cluster, "app", "old", "new") == [password]
+
+
 # -- the first moments after a start
 
 

@@ -71,14 +71,18 @@ def is_left_behind(
 ) -> bool:
     """Return whether a node's settings `wanted` differ from the cluster's although nobody has edited them.
 
-    That is assumed if they have no users, or users or a `requirepass` that several voters have replaced,
-    unless the node has had the present ones. `had` has the digests of its settings that were last adopted.
+    That is assumed if they would go back to no users, or to users or a `requirepass` that several voters have
+    replaced, unless the node has had the present ones. `had` has the digests of what it last saw adopted.
     """
-    doubtful = digests_of(wanted).intersection(adopted.outvoted)
-    if adopted.users and not wanted.users:
-        doubtful |= digests_of(SettingsUsers())
-    is_edited = bool(had) and doubtful.union(adopted.outvoted).isdisjoint(had)
-    return bool(doubtful) and not is_edited and not is_new_restore(users, adopted, wanted)
+    if is_new_restore(users, adopted, wanted):
+        return False
+    if adopted.users is not None and adopted.users != wanted.users:
+        is_former = not wanted.users or _users_digest(wanted.users) in adopted.outvoted
+        if is_former and _users_digest(adopted.users) not in had:
+            return True
+    if adopted.requirepass and wanted.requirepass:
+        return _digest(wanted.requirepass) in adopted.outvoted and _digest(adopted.requirepass) not in had
+    return False
 
 
 def with_outvoted(before: SettingsUsers, after: SettingsUsers, *, is_alone: bool) -> SettingsUsers:
@@ -93,8 +97,12 @@ def digests_of(settings: SettingsUsers) -> set[bytes]:
     """Return one digest of the users, and one of `requirepass` if that is set."""
     found = {_digest(settings.requirepass)} if settings.requirepass else set()
     if settings.users is not None:
-        found.add(_digest(user.image for user in settings.users))
+        found.add(_users_digest(settings.users))
     return found
+
+
+def _users_digest(users: Iterable[User]) -> bytes:
+    return _digest(user.image for user in users)
 
 
 def _digest(items: Iterable[bytes]) -> bytes:
