@@ -94,17 +94,39 @@ def test_the_messages_of_an_ended_subscription_precede_the_confirmations(
     link = proxy.ends_to("node2")[-1]
     link.is_cut = True
     publisher.ask("PUBLISH old 1")
-    app.send("SUBSCRIBE new", "UNSUBSCRIBE old")
+    app.send("UNSUBSCRIBE old", "SUBSCRIBE new")
     proxy.cluster.leader().client().ask("PUBLISH old 2", "PUBLISH new 3")
     link.is_cut = False
     link.wake()
     proxy.cluster.settle()
     assert app.take() == [
         [b"message", b"old", b"1"],
-        [b"subscribe", b"new", 2],
-        [b"unsubscribe", b"old", 1],
+        [b"unsubscribe", b"old", 0],
+        [b"subscribe", b"new", 1],
         [b"message", b"new", b"3"],
     ]
+
+
+@pytest.mark.parametrize(
+    ("before", "switch"),
+    [
+        ("SUBSCRIBE {names}", ["PSUBSCRIBE room:*", "UNSUBSCRIBE {names}"]),
+        ("PSUBSCRIBE room:*", ["SUBSCRIBE {others} room:0", "PUNSUBSCRIBE room:*"]),
+    ],
+)
+def test_a_client_that_subscribes_before_it_unsubscribes_misses_no_message(proxy, app, before, switch):
+    others = " ".join(f"room:{number}" for number in range(1, 3_000))
+    names = {"names": f"room:0 {others}", "others": others}
+    publisher = proxy.cluster.leader().client()
+    app.ask(before.format(**names))
+    for end in proxy.ends_to("node2"):
+        end.delay(partial(proxy.cluster.at, 5))
+    app.send(*(request.format(**names) for request in switch))
+    for number in range(100):
+        publisher.ask(f"PUBLISH room:0 {number}")
+        proxy.cluster.advance(2)
+    proxy.cluster.advance(50)
+    assert {int(each[-1]) for each in app.take() if each[0].endswith(b"message")} == {*range(100)}
 
 
 @pytest.mark.parametrize("arrived_bytes", range(20, 130, 20))
