@@ -87,7 +87,6 @@ services:
   found:
     <<: *node
     restart: "no"
-    depends_on: [node1, node2, node3]
     entrypoint: ["sh", "-ec"]
     command: ["test -e /data/founded || ironkv members found --host=node1; touch /data/founded"]
     environment:
@@ -98,7 +97,10 @@ services:
   proxy:
     <<: *node
     hostname: proxy
-    depends_on:
+    depends_on: # all of them here, because Podman 4.3 cannot follow a chain of dependencies
+      node1: {condition: service_started}
+      node2: {condition: service_started}
+      node3: {condition: service_started}
       found: {condition: service_completed_successfully}
     entrypoint: ["ironkv", "proxy"]
     command:
