@@ -6,6 +6,7 @@ import contextlib
 import socket
 import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -13,14 +14,15 @@ from pathlib import Path
 import pytest
 
 from ironkv import exit_status
-from ironkv.admin.client.connection import encode
+from ironkv.admin.client.connection import encode, info
 from ironkv.admin.local.cluster import TIMEOUT
 from ironkv.proxy.client.passed_client import FORMAT
 from ironkv.proxy.program import socket_handover
 from ironkv.proxy.program.process import DRAIN_S
 from ironkv.proxy.program.sockets import ListeningSockets
+from ironkv.request_rules.outage import FAILOVER_S
 from ironkv.system.listening import listen_unix
-from ironkv.testing import wait_for
+from ironkv.testing import Server, wait_for
 from ironkv.testing.ports import free_ports
 from tests.proxy.test_restart import Proxies, proxies, pytestmark  # noqa: F401
 
@@ -185,3 +187,25 @@ def test_replaced_proxy_outlasts_an_outage(
         operator.call("CLIENT", "UNPAUSE")
         expect(worker, b"$1\r\na\r\n")
         assert old.wait(TIMEOUT) == 0
+
+
+@pytest.mark.slow
+def test_proxy_that_is_replaced_for_another_cluster_does_not_wait_for_its_own(
+    proxies: Proxies,  # noqa: F811
+    capfd: pytest.CaptureFixture[str],
+) -> None:
+    old = proxies.start("--failover-timeout=1", proxies.server.address)
+    wait_for(proxies.listed, "the proxy runs", pause=0.2)
+    with proxies.connect() as worker, Server() as other:
+        worker.sendall(b"BRPOP jobs 0\r\n")
+        with proxies.server.connect() as client:
+            wait_for(lambda: info(client.call("INFO", "clients"))["blocked_clients"] == "1", "it blocks")
+        proxies.server.pause()
+        try:
+            capfd.readouterr()
+            wait_for(lambda: "no leader for" in capfd.readouterr().err, "the proxy has lost its leader")
+            time.sleep(FAILOVER_S)
+            proxies.start("--replace", other.address)
+            assert old.wait(TIMEOUT) == 0
+        finally:
+            proxies.server.resume()

@@ -25,6 +25,7 @@ from ironkv.proxy.program import socket_handover
 from ironkv.proxy.program.departed_clients import DepartedClients
 from ironkv.proxy.program.free_pages import return_free_pages
 from ironkv.proxy.program.sockets import ListeningSockets
+from ironkv.request_rules.outage import FAILOVER_S
 from ironkv.system import clock, systemd, tls
 from ironkv.system.certificates import Certificates, ContextSource
 from ironkv.system.failures import FailureLog, reason_of
@@ -262,6 +263,7 @@ class _ProxyProcess:
         """Whether to continue the old proxy's clients. They are the cluster's, and a relay's may not be."""
         self._successor: socket.socket | None = None
         """Connection to the proxy that has taken over the ports."""
+        self._replaced_at = 0.0
 
     async def run(self) -> None:
         self._watch_signals()
@@ -437,6 +439,7 @@ class _ProxyProcess:
             return
         self._successor = await socket_handover.wait_for_successor(listener, sockets)
         log.info("a new proxy has taken over the ports")
+        self._replaced_at = self._proxy.now
         self._has_successor = True
         self._stopping.set()
 
@@ -500,6 +503,10 @@ class _ProxyProcess:
         pop would lose a job. The new proxy has the ports, so nobody waits for this process to exit.
         """
         if self._successor is None or self._stopping.is_set():
+            return False
+        # The new proxy has found a leader. If this one has heard none, the new one serves another cluster.
+        silent_s = min(shard.silent_s for shard in self._proxy.shards.all)
+        if self._proxy.now - silent_s < self._replaced_at - FAILOVER_S:
             return False
         shards = [shard for shard in self._proxy.shards.all if shard.is_in_outage]
         has_hope = any(shard.tracker.nodes() or shard.silent_s < CUT_OFF_S for shard in shards)
