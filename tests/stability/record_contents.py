@@ -26,6 +26,7 @@ from tests.modules.migration.watched_source import MASTER, PASSWORD, watched_sou
 from tests.stability import CLUSTER_NAME, SETTINGS_USERS, Expected
 from tests.stability.contents import EVALUATED_SCRIPT, LOADED_SCRIPT, Call, read_all, read_keys
 
+REMOVED_USER: Final = "removed on >secret ~* +@read"
 FAR_MS: Final = 9_000_000_000_000
 """An expiry time in the year 2255."""
 IRONKV: Final = (sys.executable, "-m", "ironkv.cli")
@@ -239,7 +240,20 @@ def wait_for_upload(archive: Path, index: int) -> Catalog:
     return wait_for(catalog_with_index, f"entry {index} is uploaded")
 
 
+def remove_changed_user(cluster: Cluster) -> None:
+    """Make the cluster remember a line that an edit removes after a command has changed its user."""
+    with cluster.connect_to_leader() as client:
+        client.call("ACL", "SETUSER", "removed", "off")
+    cluster.stop()
+    for file in (cluster.directory / "config").glob("node*.toml"):
+        file.write_text(file.read_text().replace(rf"\n{REMOVED_USER}", ""))
+    cluster.start()
+    with cluster.connect_to_leader() as client:
+        wait_for(lambda: client.call("ACL", "GETUSER", "removed") is None, "the edit is adopted")
+
+
 def _record(cluster: Cluster, scratch: Path, target: Path) -> Expected:
+    remove_changed_user(cluster)
     during_migration = migrate(cluster, scratch, target / "migrating.backup")
     with cluster.connect_to_leader() as client:
         send(client, TABLES)
@@ -273,7 +287,7 @@ def _record(cluster: Cluster, scratch: Path, target: Path) -> Expected:
 
 def record(scratch: Path, target: Path) -> None:
     settings: dict[str, Any] = {"cluster": {"name": CLUSTER_NAME}, "raft": {"election_timeout_ms": 3_000}}
-    settings["server"] = {"users": SETTINGS_USERS}
+    settings["server"] = {"users": f"{SETTINGS_USERS}\n{REMOVED_USER}"}
     with Cluster(settings=settings) as cluster:
         expected = _record(cluster, scratch, target)
     (target / "expected.json").write_bytes(msgspec.json.encode(expected))
