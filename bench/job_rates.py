@@ -31,7 +31,7 @@ WITH_RESULTS: Final = "with results"
 WITHOUT_RESULTS: Final = "without results"
 OFFERED: Final = {
     WITHOUT_RESULTS: (50, 100, 200, 400, 600, 800, 1_200, 1_600),
-    WITH_RESULTS: (25, 50, 100, 150, 200, 300, 400),
+    WITH_RESULTS: (25, 50, 100, 150, 200, 300, 400, 500, 600),
 }
 """Jobs per second at each step."""
 SUSTAINED_SHARE: Final = 0.97
