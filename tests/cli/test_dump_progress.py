@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import pty
+import subprocess
 import sys
 
 import pytest
@@ -38,3 +41,20 @@ def test_progress_goes_to_standard_error(builder, capsys, monkeypatch, options, 
     assert (quiet.out, quiet.err) == (shown.out, "")
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     assert last_report not in dump().err
+
+
+@pytest.mark.parametrize("is_pipe", [False, True])
+def test_no_bar_is_drawn_where_the_reader_of_a_pipe_prints(builder, tmp_path, is_pipe):
+    builder.write("SET k v")
+    command = [sys.executable, "-m", "ironkv.cli", "dump", str(builder.stop()), "--log"]
+    ours, its = pty.openpty()
+    with (
+        open(ours, "rb", buffering=0) as terminal,
+        open(its, "wb") as errors,
+        (tmp_path / "out").open("w") as file,
+    ):
+        stdout = subprocess.PIPE if is_pipe else file
+        subprocess.run(command, stdout=stdout, stderr=errors, env=os.environ | {"TERM": "xterm"}, check=True)
+        os.write(its, b"\0")
+        shown = b"".join(iter(lambda: terminal.read(1), b"\0"))
+    assert (b"reading the log" in shown) is not is_pipe
