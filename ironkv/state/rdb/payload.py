@@ -17,7 +17,7 @@ from typing import Final
 from ironkv.state.rdb.formats.checksum import crc64
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.modules import ModuleId
-from ironkv.state.rdb.formats.numbers import HASH_VALKEY, MODULE_2, STRING, VERSION, VERSION_VALKEY
+from ironkv.state.rdb.formats.numbers import HASH_VALKEY, MODULE_2, VERSION, VERSION_VALKEY
 from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.rdb.formats.writer import string
 from ironkv.state.rdb.values import encode, version_for
@@ -102,10 +102,7 @@ def load(payload: bytes, *, clamps: bool = False, level: int | None = None) -> V
     IronKV's maximum instead of being rejected. Raises Corrupt.
     """
     kind, source = open_value(payload)
-    if kind == STRING:  # the usual value of an import, which needs less time than creating a reader
-        value: Value = source.string()
-    else:
-        value = ValueReader(_version_of(payload), clamps=clamps, level=level).read(kind, source)
+    value = ValueReader(_version_of(payload), clamps=clamps, level=level).read(kind, source)
     if source.buffered:
         raise Corrupt("extra bytes after the value")
     return value

@@ -19,7 +19,7 @@ from typing import Final
 from ironkv.state.rdb.formats import listpack
 from ironkv.state.rdb.formats.corrupt import Corrupt, Unsupported
 from ironkv.state.rdb.formats.modules import ModuleId, skip_module_data
-from ironkv.state.rdb.formats.numbers import HASH_VALKEY, MODULE_1, MODULE_2, STRING, VERSION_VALKEY
+from ironkv.state.rdb.formats.numbers import HASH_VALKEY, MODULE_1, MODULE_2, VERSION_VALKEY
 from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.rdb.values import decode, find_decoder
 from ironkv.state.types.definitions.hash_type import hash_from, hash_of_valkey
@@ -65,8 +65,6 @@ class ValueReader:
 
     def read(self, kind: int, source: ByteSource) -> Value:
         """Read a value of type `kind`. Raises Empty, Unsupported, Corrupt."""
-        if kind == STRING:  # most keys, and the same in every version
-            return source.string()
         if self.is_valkey and kind == HASH_VALKEY:
             return hash_of_valkey(source, clamps=self._clamps)
         if kind == MODULE_2:
