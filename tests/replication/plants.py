@@ -422,7 +422,7 @@ PLANTS = (
     Plant(
         "a script's SET loses its key while the cluster's time is ahead",
         "state/commands/scripting/redis_call.py",
-        " or self.db.keyspace.check_deadline is not None",
+        "                    or self.db.keyspace.leader_view.check_deadline is not None\n",
         "",
         ("tests/replication/test_corrected_clocks.py",),
     ),

@@ -405,16 +405,16 @@ class Command(Traits):
         if needed > keyspace.feature_level:
             raise CommandError(
                 f"ERR this form of '{self.lower_name}' needs feature level {needed}, the cluster has "
-                f"{keyspace.feature_level}: {keyspace.level_remedy or 'retry in a moment'}"
+                f"{keyspace.feature_level}: {keyspace.leader_view.level_remedy or 'retry in a moment'}"
             )
         if self.check is not None:
             self.check(args)
         if self.leader_check is not None:
             self.leader_check(args, keyspace)
-        if keyspace.check_deadline is not None and self.find_expiry is not None:
+        if keyspace.leader_view.check_deadline is not None and self.find_expiry is not None:
             expiry = self.find_expiry(args)
             if expiry is not None and not expiry.relative:
-                keyspace.check_deadline(expiry.amount_ms)
+                keyspace.leader_view.check_deadline(expiry.amount_ms)
 
     def key_args(self, args: Args) -> Sequence[bytes]:
         """Return the keys among `args`. May raise CommandError."""

@@ -200,7 +200,7 @@ class RedisImporter(Feature, ReplyReceiver):
         if self.keyspace.feature_level < feature_level.LEVEL:
             # A member of an older version may not know a command of the stream, or apply it differently.
             self._trouble = ""
-            if remedy := self.keyspace.level_remedy:
+            if remedy := self.keyspace.leader_view.level_remedy:
                 self._trouble = f"the migration waits until the upgrade is complete: {remedy}"
             return
         try:
