@@ -74,16 +74,21 @@ def test_returning_line_closes_a_default_that_a_command_has_opened(make_cluster:
 # -- settings that an edit has left behind
 
 
-def with_a_stale_majority(make_cluster: Maker) -> Cluster:
-    """Return a cluster of node1, which has the edit to `NEW_APP`, and node4 and node5, which missed it."""
-    cluster = started(make_cluster, 5, users=APP)
-    cluster.advance(500)
+def edit_and_remove_editors(cluster):
+    """Edit the users of the three founders, and then remove two of them."""
     for name in ("node2", "node3", "node1"):
         restart(cluster, name, users=NEW_APP)
     cluster.elect("node1")
     for name in ("node2", "node3"):
         assert ask(cluster, f"RAFT REMOVE {name}") == [b"OK"]
         cluster.crash(name)
+
+
+def with_a_stale_majority(make_cluster: Maker) -> Cluster:
+    """Return a cluster of node1, which has the edit to `NEW_APP`, and node4 and node5, which missed it."""
+    cluster = started(make_cluster, 5, users=APP)
+    cluster.advance(500)
+    edit_and_remove_editors(cluster)
     cluster.advance(3_000)
     return cluster
 
@@ -120,12 +125,7 @@ def test_node_that_starts_late_with_a_replaced_edit_takes_nothing_back(make_clus
     cluster = started(make_cluster, 5, users=f"app on >oldest {ALL}")
     for name in ("node2", "node3", "node4"):
         restart(cluster, name, users=APP)
-    for name in ("node2", "node3", "node1"):
-        restart(cluster, name, users=NEW_APP)
-    cluster.elect("node1")
-    for name in ("node2", "node3"):
-        assert ask(cluster, f"RAFT REMOVE {name}") == [b"OK"]
-        cluster.crash(name)
+    edit_and_remove_editors(cluster)
     restart(cluster, "node5", users=APP)
     assert valid(cluster, "app", "old", "new") == ["new"]
 
