@@ -6,6 +6,20 @@ WATCH = "tests/modules/queues/test_watch.py"
 
 PLANTS = (
     Plant(
+        "queues: a search of many new keys keeps to the budget",
+        "modules/queues/node/watch.py",
+        "elif self._keys.is_behind():",
+        "elif False:",
+        (f"{WATCH}::test_a_search_of_many_new_keys_exceeds_the_budget_until_it_has_caught_up",),
+    ),
+    Plant(
+        "queues: a search never catches up",
+        "modules/queues/state/search.py",
+        "        self._searched_keys = keys\n",
+        "",
+        (f"{WATCH}::test_a_search_of_many_new_keys_exceeds_the_budget_until_it_has_caught_up",),
+    ),
+    Plant(
         "queues: a follower forgets the leader's ages",
         "modules/queues/node/watch.py",
         "if is_from_leader or sampled.sampled_ms > self._sampled.sampled_ms:",

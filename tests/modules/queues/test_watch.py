@@ -373,6 +373,22 @@ def test_a_later_search_finds_new_queues_without_looking_at_all_old_keys(single,
     assert (b"{s}" in found[0], b"{s}" in found[-1]) == (False, True)
 
 
+def test_a_search_of_many_new_keys_exceeds_the_budget_until_it_has_caught_up(single, client, monkeypatch):
+    monkeypatch.setattr(search, "CATCH_UP_KEYS", 100)
+    monkeypatch.setattr(search, "REVISITED_KEYS", 1)
+    node = single.leader()
+    single.advance(SECOND)
+    client.ask("MSET " + " ".join(f"key{number} a" for number in range(600)))
+    for number in range(10):
+        declare_celery(client, f"queue{number}")
+    single.clock.tick_ns = 500_000  # so each slot takes as long as hundreds of keys
+    single.advance(MINUTE)
+    assert len(table(node)) == 10
+    before_us = int(fields(node, "queues")["queue_cpu_usec"])
+    single.advance(30 * SECOND)
+    assert int(fields(node, "queues")["queue_cpu_usec"]) - before_us < 0.01 * 30e6
+
+
 WRITES = (
     "SET {} 1", "SADD {} q rq:queue:q w q::q", "ZADD {} 1 1 9e99 w", "RPUSH {} 1 0:0", "XADD {} * a b",
     "HSET {} opts.maxLenEvents 1 1 x w x state busy info 1", "HSETEX {} PX 3000 FIELDS 1 opts.maxLenEvents 1",

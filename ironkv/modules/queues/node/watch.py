@@ -2,6 +2,7 @@
 
 Two jobs share a small budget of CPU time. A *search* goes through all keys for new queues, and a *round*
 samples each known queue once. Both are generators, which are resumed for a few milliseconds at a time.
+A search that is behind also runs between those steps, outside the budget.
 """
 
 from __future__ import annotations
@@ -108,7 +109,8 @@ class QueueWatch(Feature):
         self._found: dict[Place, None] = {}
         """Queues that the search has found since the start of the last round."""
         self._has_searched = False
-        self._jobs = [_PacedJob(self._round_steps, ROUND_MS), _PacedJob(self._search_steps, SEARCH_MS)]
+        self._search = _PacedJob(self._search_steps, SEARCH_MS)
+        self._jobs = [_PacedJob(self._round_steps, ROUND_MS), self._search]
         self._credit_ns = float(STEP_NS)
         self.cpu_s = 0.0
         self.step_max_s = 0.0
@@ -128,20 +130,26 @@ class QueueWatch(Feature):
         if not (self.group.leading and self.group.is_serving):
             for job in self._jobs:
                 job.reset()
+            self._keys.count_all_as_new()
             return
         self._credit_ns = min(self._credit_ns + self.group.cron.elapsed_s * 1e9 * CPU_SHARE, STEP_NS)
-        if self._credit_ns < STEP_NS:
-            return
+        if self._credit_ns >= STEP_NS:
+            self._jobs.reverse()  # if both have work, they take turns
+            self._credit_ns -= self._run_step(self._jobs) * 1e9
+        elif self._keys.is_behind():  # within the budget, a million new keys would take over five minutes
+            self._run_step([self._search])
+
+    def _run_step(self, jobs: list[_PacedJob]) -> float:
+        """Resume these jobs for one step in total, and return the seconds of CPU time that it took."""
         began_ns = clock.stopwatch_ns()
         began_cpu_s = clock.cpu_s()
-        self._jobs.reverse()  # if both have work, they take turns
-        for job in self._jobs:
+        for job in jobs:
             if clock.stopwatch_ns() < began_ns + STEP_NS:
                 job.run_until(began_ns + STEP_NS)
         used_s = clock.cpu_s() - began_cpu_s
-        self._credit_ns -= used_s * 1e9
         self.cpu_s += used_s
         self.step_max_s = max(self.step_max_s, used_s)
+        return used_s
 
     def _search_steps(self) -> Iterator[None]:
         groups = 0
