@@ -152,3 +152,15 @@ def test_a_write_that_fails_has_changed_nothing(steps: tuple[list[Args], list[Ar
         was = shown
         shown = contents(draft)
         assert has_succeeded or shown == was
+
+
+def test_a_draft_keeps_the_leaders_view_of_its_start():
+    """A script's thread reads the view while the event loop changes it."""
+    keyspace = Keyspace()
+    keyspace.check_deadlines_with(print)
+    keyspace.note_level_remedy("upgrade node3")
+    draft = Draft(keyspace, 0, 1)
+    keyspace.check_deadlines_with(None)
+    keyspace.note_level_remedy("")
+    assert draft.leader_view.check_deadline is print
+    assert draft.leader_view.level_remedy == "upgrade node3"
