@@ -15,7 +15,7 @@ PLANTS = (
     Plant(
         "queues: a search never catches up",
         "modules/queues/state/search.py",
-        "        self._searched_keys = keys\n",
+        "        self._searched_keys = self._searching_keys\n",
         "",
         (f"{WATCH}::test_a_search_of_many_new_keys_exceeds_the_budget_until_it_has_caught_up",),
     ),

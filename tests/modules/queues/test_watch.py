@@ -389,6 +389,27 @@ def test_a_search_of_many_new_keys_exceeds_the_budget_until_it_has_caught_up(sin
     assert int(fields(node, "queues")["queue_cpu_usec"]) - before_us < 0.01 * 30e6
 
 
+def test_the_search_is_behind_after_a_refill_and_in_a_leader_that_returns(cluster, monkeypatch):
+    monkeypatch.setattr(search, "CATCH_UP_KEYS", 10)
+    node = cluster.leader()
+    client = node.client()
+    searches = node.parts.watch._keys
+    fill = "MSET " + " ".join(f"key{number} a" for number in range(20))
+    client.ask(fill)
+    cluster.advance(20 * SECOND)
+    assert not searches.is_behind()
+    client.ask("FLUSHALL")
+    cluster.advance(SECOND)
+    client.ask(fill)
+    assert searches.is_behind()
+    cluster.advance(20 * SECOND)
+    assert not searches.is_behind()
+    client.ask(f"RAFT TRANSFER {cluster.followers()[0].id}")
+    cluster.advance(SECOND)
+    assert cluster.leader() is not node
+    assert searches.is_behind()
+
+
 WRITES = (
     "SET {} 1", "SADD {} q rq:queue:q w q::q", "ZADD {} 1 1 9e99 w", "RPUSH {} 1 0:0", "XADD {} * a b",
     "HSET {} opts.maxLenEvents 1 1 x w x state busy info 1", "HSETEX {} PX 3000 FIELDS 1 opts.maxLenEvents 1",

@@ -132,6 +132,7 @@ class QueueWatch(Feature):
                 job.reset()
             self._keys.count_all_as_new()
             return
+        self._keys.note_deletions()
         self._credit_ns = min(self._credit_ns + self.group.cron.elapsed_s * 1e9 * CPU_SHARE, STEP_NS)
         if self._credit_ns >= STEP_NS:
             self._jobs.reverse()  # if both have work, they take turns

@@ -30,7 +30,7 @@ SLOT_END_KEYS: Final = 50_000
 REVISITED_KEYS: Final = 20_000
 """Old keys that each search looks at again, because an old stream may have got its first consumer group."""
 CATCH_UP_KEYS: Final = 50_000
-"""Growth in keys since the start of the last complete search, above which the search is behind."""
+"""Keys that no complete search has seen, above which the search is behind."""
 NAME_MAX: Final = 512
 """Maximum bytes in the name of a queue or its key."""
 _MARKERS: Final = dict.fromkeys(each.marker for each in LIBRARIES.values() if each.marker)
@@ -43,7 +43,8 @@ class QueueSearch:
         self._keyspace = keyspace
         self._searches = 0
         self._searched_keys = 0
-        """Keys at the start of the last complete search."""
+        self._searching_keys = 0
+        """Fewest keys since the start of the last complete search, and since that of the running one."""
         self._last_keys: dict[int, dict[int, bytes]] = {}
         """By database and slot: the newest key, if the slot had no hit.
 
@@ -53,6 +54,12 @@ class QueueSearch:
     def is_behind(self) -> bool:
         """Return whether many keys have never been searched, as in a new leader or after an import."""
         return self._count_keys() - self._searched_keys > CATCH_UP_KEYS
+
+    def note_deletions(self) -> None:
+        """Count no more keys as searched than there are, so that the keys after a FLUSHALL count as new."""
+        keys = self._count_keys()
+        self._searched_keys = min(self._searched_keys, keys)
+        self._searching_keys = min(self._searching_keys, keys)
 
     def count_all_as_new(self) -> None:
         """Count no key as searched. While a node follows, any of its keys may be replaced."""
@@ -64,7 +71,7 @@ class QueueSearch:
     def steps(self) -> Iterator[Place | None]:
         """Yield the queues of libraries and streams, and None between steps. Keys may change at any yield."""
         self._searches += 1
-        keys = self._count_keys()
+        self._searching_keys = self._count_keys()
         for database in self._keyspace.used():
             before = self._last_keys.get(database.index, {})
             last_keys = self._last_keys[database.index] = {}
@@ -80,7 +87,7 @@ class QueueSearch:
                 elif (yield from _search_slot(database, values, searched)):
                     continue
                 last_keys[slot] = newest
-        self._searched_keys = keys
+        self._searched_keys = self._searching_keys
 
 
 def _search_slot(
