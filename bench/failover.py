@@ -54,7 +54,7 @@ class Probe(threading.Thread):
                 sent = time.monotonic()
                 try:
                     client.call("SET", "failover:probe", sent, repeatable=False)
-                except (OSError, ErrorReply):
+                except OSError, ErrorReply:
                     self._over.wait(0.001)
                 else:
                     self.acknowledged.append(Acknowledged(sent, time.monotonic(), client.access.port))

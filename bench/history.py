@@ -22,7 +22,7 @@ def extract(commit: str, directory: Path) -> bool:
     command = ["git", "-C", str(ROOT), "archive", "--format=zip", commit, "ironkv"]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return False
     zipfile.ZipFile(io.BytesIO(archive)).extractall(directory)
     return True

@@ -94,7 +94,7 @@ class _Bystander:
                             raise OSError("unexpected reply")
                         self.took.append(1000 * (time.perf_counter() - began))
                         await asyncio.sleep(PAUSE_S)
-            except (OSError, EOFError):
+            except OSError, EOFError:
                 self.errors += 1
                 await asyncio.sleep(0.1)
 

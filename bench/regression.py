@@ -30,7 +30,7 @@ from ironkv.testing import Cluster, Node, wait_for
 
 Costs: TypeAlias = Mapping[str, float]
 """Results of one round by the name of the figure. Less is better, and the unit does not matter."""
-Rounds: TypeAlias = Generator[Costs, None, None]
+Rounds: TypeAlias = Generator[Costs]
 """The rounds of one version. Each step of the generator runs one round."""
 
 PAIRS: Final = 8

@@ -128,7 +128,7 @@ REDIS_7_0: Final = Release("redis", (7, 0), "Debian 12: apt install redis-server
 ANY_REDIS: Final = Release("redis", (), APT.format("redis-server redis-tools"))
 """For tests that only need some server, redis-cli or redis-benchmark."""
 NODE: Final = NodeClients(
-    "Node.js 20 with the client libraries", ("node",), "npm ci --ignore-scripts --prefix tests/clients/node"
+    "Node.js 26 with the client libraries", ("node",), "npm ci --ignore-scripts --prefix tests/clients/node"
 )
 GARAGE: Final = Program("garage", CONDA.format("garage", "garage=2.2"))
 """An S3 server."""

@@ -265,7 +265,7 @@ def _run_example(body: Callable[..., None], fixtures: dict[str, Any], drawn: dic
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call() -> Generator[None, None, None]:
+def pytest_runtest_call() -> Generator[None]:
     yield
     if isinstance(_current, Player):
         _current.check_all_used()

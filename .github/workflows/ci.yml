@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.14"] # the oldest, and the newest for which all dependencies have wheels
+        python: ["3.14", "3.15"]
     uses: ./.github/workflows/run.yml
     with:
       python: ${{ matrix.python }}

@@ -6,7 +6,7 @@ on:
     inputs:
       python:
         type: string
-        default: "3.11"
+        default: "3.14"
       option:
         description: Option for tools/test, such as --coverage
         type: string

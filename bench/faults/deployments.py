@@ -88,7 +88,7 @@ class Deployment:
             return redis.Redis("127.0.0.1", self.proxy_port, db, **self._options)
         # Without `sentinel_kwargs`, redis-py would retry a Sentinel whose machine is dead for many seconds.
         options = {"sentinel_kwargs": self._options, **self._options}
-        client: redis.Redis = redis.Sentinel(self.sentinels, **options).master_for(SERVICE, db=db)  # type: ignore[no-untyped-call]
+        client: redis.Redis = redis.Sentinel(self.sentinels, **options).master_for(SERVICE, db=db)
         return client
 
     def cut_off(self, host: int) -> None:

@@ -58,7 +58,7 @@ def parse_advice(command: str) -> argparse.Namespace | None:
     with contextlib.redirect_stdout(io.StringIO()), contextlib.redirect_stderr(io.StringIO()):
         try:
             return parse(shlex.split(command))
-        except (SystemExit, ValueError):
+        except SystemExit, ValueError:
             return None
 
 

@@ -217,7 +217,7 @@ def index_or_time(text: str, indexes: str = "a log index such as 4711") -> int:
         moment = _moment(text)
         is_ambiguous = moment.replace(fold=0).timestamp() != moment.replace(fold=1).timestamp()
         since_epoch = moment.astimezone(UTC) - datetime.fromtimestamp(0, UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise argparse.ArgumentTypeError(f"must be {indexes}, {TIME_FORMS}") from None
     if is_ambiguous:
         raise argparse.ArgumentTypeError(

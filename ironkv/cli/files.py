@@ -106,6 +106,6 @@ def _allocated(path: Path) -> int:
     try:
         found = path.lstat()
         inner = [*path.iterdir()] if stat.S_ISDIR(found.st_mode) else []
-    except (FileNotFoundError, PermissionError):  # for example, only root may read lost+found
+    except FileNotFoundError, PermissionError:  # for example, only root may read lost+found
         return 0
     return 512 * found.st_blocks + sum(map(_allocated, inner))

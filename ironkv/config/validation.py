@@ -221,7 +221,7 @@ def value_at(tree: Any, path: Path) -> Any:
     for part in path:
         try:
             tree = tree[part]
-        except (KeyError, IndexError, TypeError):
+        except KeyError, IndexError, TypeError:
             return None
     return tree
 

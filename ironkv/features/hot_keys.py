@@ -64,7 +64,7 @@ class HotKeys(Feature):
         for args in self._random.sample(requests, min(len(requests), SAMPLED_MAX)):
             try:
                 keys = find(args).key_args(args)
-            except (CommandError, IndexError, ValueError):
+            except CommandError, IndexError, ValueError:
                 continue
             for key in keys[:KEYS_MAX]:
                 name = database, bytes(key[:NAME_MAX])

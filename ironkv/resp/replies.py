@@ -232,7 +232,7 @@ def append_repeated(out: list[bytes], items: Sequence[Reply]) -> bool:
             out.append(BULK_HEADS[size] + _BEHIND_ANOTHER[size].join(items) + CRLF)
         else:
             out.append(b"".join(itemgetter(*map(len, items))(_FORMATS)) % (*items,))
-    except (TypeError, IndexError):
+    except TypeError, IndexError:
         return False
     return True
 
@@ -268,7 +268,7 @@ def _append_entries(out: list[bytes], items: Sequence[Reply]) -> bool:
             % (name, *words)
             for name, words in zip(names, lists, strict=True)
         ]
-    except (TypeError, IndexError, ValueError):
+    except TypeError, IndexError, ValueError:
         return False
     return True
 

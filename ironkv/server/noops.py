@@ -91,7 +91,7 @@ class Noops:
         misses = counters.misses
         try:
             return check(keyspace.database(client.db_index), requests)
-        except (CommandError, ExpiryNotLogged):  # log the write, so that applying it gives the answer
+        except CommandError, ExpiryNotLogged:  # log the write, so that applying it gives the answer
             return []
         except Exception as error:  # the check is only an optimization, so the write can go on
             self._group.scheduler.report(check, error)

@@ -38,7 +38,7 @@ def is_single_server(directory: Path) -> bool:
     """Return whether a data directory is known to be that of a server without a cluster."""
     try:
         return not json.loads((directory / "identity").read_bytes())["members"]
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return False
 
 

@@ -94,8 +94,9 @@ class AsyncWriter:
 
     def has_ended(self, *, wait: bool) -> bool:
         """Return whether the write has completed. With `wait`, give it up to `WAIT_MS`."""
-        self._ended = self._call(*(self._waiting if wait else self._polling)) > 0
-        return self._ended
+        has_ended: bool = self._call(*(self._waiting if wait else self._polling)) > 0
+        self._ended = has_ended
+        return has_ended
 
     def end(self) -> int:
         """Wait for the write to complete, and return the number of bytes that are durable. Raises OSError."""

@@ -31,7 +31,7 @@ class HighWaterMark:
         try:
             with self.path.open("rb") as file:
                 return codec.decode_wal(file.read(codec.WAL_BYTES))
-        except (OSError, FatalError):
+        except OSError, FatalError:
             return None
 
     def write(self, identity: int, number: int) -> None:

@@ -30,5 +30,5 @@ def read_kept_flush(directory: Path) -> KeptFlush | None:
     """Return the flush that a data directory has recorded, or None if the file is missing or unreadable."""
     try:
         return msgspec.json.decode((directory / FILE).read_bytes(), type=KeptFlush)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None

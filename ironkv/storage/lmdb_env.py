@@ -114,7 +114,7 @@ def _fitting(map_size: int, file: Path) -> int:
     while map_size // 2 >= least:
         try:
             mmap.mmap(-1, 4 * map_size, flags=mmap.MAP_PRIVATE, prot=0).close()
-        except (OSError, OverflowError):
+        except OSError, OverflowError:
             map_size //= 2
         else:
             break

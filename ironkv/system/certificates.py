@@ -247,7 +247,7 @@ def _version(path: str) -> object:
     """Return a value that changes with the file, or with the target of a link."""
     try:
         status = os.stat(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
 

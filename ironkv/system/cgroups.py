@@ -46,7 +46,7 @@ def memory_limit(root: Path = Path("/")) -> int | None:
 def _read(file: Path) -> int | None:
     try:
         limit = int(file.read_text())
-    except (OSError, ValueError):  # "max" means no limit
+    except OSError, ValueError:  # "max" means no limit
         return None
     return limit if limit < 1 << 60 else None  # version 1 writes the largest number for no limit
 

@@ -73,7 +73,7 @@ def _read_thread_times() -> dict[int, ThreadTime]:
                 running_ns, waiting_ns, *_ = map(int, file.read(200).split())
                 if running_ns:  # a kernel that keeps no such account shows zeros
                     times[int(thread)] = ThreadTime(running_ns / 1e9, waiting_ns / 1e9)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return times
 

@@ -42,7 +42,7 @@ def raise_open_files_limit(wanted: int) -> int:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard))
             soft = files
-        except (OSError, ValueError):  # macOS has a maximum below its hard limit
+        except OSError, ValueError:  # macOS has a maximum below its hard limit
             files -= 16
     return min(wanted, clients_within(soft))
 

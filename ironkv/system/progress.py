@@ -35,5 +35,5 @@ def progress_of(info: Mapping[str, str]) -> str:
         return "waiting for an operator: see `ironkv doctor`"
     try:
         return progress(float(info["loading_loaded_perc"]), float(info["loading_eta_seconds"]))
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return "loading"

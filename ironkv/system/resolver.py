@@ -120,7 +120,6 @@ class Resolver:
         """
         name = self._names.get(found.host)
         server_name = server_name or found.host
-        # Not wait_for: in Python 3.11 it may lose a cancellation.
         async with asyncio.timeout(timeout_s) as deadline:
             with contextlib.nullcontext() if name is None else name.watching(found.ips, deadline):
                 for ip in found.ips[:-1]:

@@ -350,7 +350,7 @@ class _Acceptor:
         for _ in range(AT_ONCE):
             try:
                 sock, address = self._sock.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError as error:
                 if error.errno not in _NO_FILE:

@@ -57,7 +57,7 @@ def _certificate(der: bytes) -> Certificate:
             int(loaded.not_valid_before_utc.timestamp()),
             int(loaded.not_valid_after_utc.timestamp()),
         )
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return _around_validity(der)
 
 

@@ -168,6 +168,6 @@ def _knows(node: Node, newest: shard_status.ShardingStatus) -> bool:
     try:
         with node.connect() as client:
             status = shard_status.status_of(client)
-    except (OSError, ErrorReply):
+    except OSError, ErrorReply:
         return False
     return status is not None and status.version >= newest.version and all(each.up for each in status.shards)

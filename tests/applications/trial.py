@@ -70,7 +70,7 @@ class Bystander(threading.Thread):
                         client.call("SET", "bystander", "here")
                         if (took_s := time.monotonic() - began) > SLOW_WRITE_S:
                             self._slow_s += took_s
-            except (OSError, ErrorReply):
+            except OSError, ErrorReply:
                 self._over.wait(SLOW_WRITE_S)
                 self._slow_s += time.monotonic() - began
 

@@ -124,7 +124,7 @@ class Client:
         try:
             async with asyncio.timeout(ANSWER_S):
                 reply = await self._ask(request)
-        except (OSError, EOFError, TimeoutError):
+        except OSError, EOFError, TimeoutError:
             await self._turn_to_another()
             return self._unanswered(op, "no answer")
         if isinstance(reply, hiredis.ReplyError):
@@ -165,7 +165,7 @@ class Client:
         try:
             async with asyncio.timeout(0.5):
                 self._streams = await asyncio.open_connection(self._addresses[self._at], 6379)
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             self._at = (self._at + 1) % len(self._addresses)
             await asyncio.sleep(0.01)
             return False

@@ -56,8 +56,6 @@ def test_help_imports_almost_nothing() -> None:
         "ironkv.system.log_output", "ironkv.version", "ironkv.cli.pages",
     }  # fmt: skip
     assert not modules & {"asyncio", "ssl", "subprocess"}
-    if sys.version_info < (3, 14):  # from then on, argparse imports it for its colors
-        assert "dataclasses" not in modules
 
 
 @pytest.mark.system

@@ -25,6 +25,8 @@ def url(cluster: Cluster) -> str:
 
 @pytest.mark.parametrize("name", ["redis_py_search", "redisvl_search"])
 def test_python_program_succeeds(name: str, url: str, tmp_path: Path) -> None:
+    if name == "redisvl_search" and sys.version_info >= (3, 15):
+        pytest.skip("NOT TESTED: redisvl, which has no release for this Python")
     run([sys.executable, str(programs("python") / f"{name}.py"), url], tmp_path)
 
 

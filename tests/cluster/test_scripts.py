@@ -27,7 +27,7 @@ PRETENDER = """#!/bin/sh
 echo "$*" >>"{notes}"
 case "$*" in
     *"import venv, ensurepip"*) exit {has_venv} ;;
-    *"version_info < (3, 11)"*) exit {is_old} ;;
+    *"version_info < (3, 14)"*) exit {is_old} ;;
     "-m venv "*)
         mkdir -p "$3/bin"
         cp "$0" "$3/bin/python"
@@ -51,7 +51,7 @@ class Checkout:
         self.notes = directory / "notes"
         self.bin = directory / "path"
         self.bin.mkdir()
-        for name in ("pyproject.toml", "constraints.txt"):
+        for name in ("pyproject.toml", "constraints.txt", ".python-version"):
             shutil.copy(ROOT / name, directory / name)
         (directory / "tools").mkdir()
         shutil.copy(ROOT / "tools" / "venv", directory / "tools" / "venv")
@@ -152,11 +152,20 @@ def test_missing_venv_module_is_reported_with_its_package(checkout: Checkout) ->
 
 
 @pytest.mark.system
-def test_system_python_is_preferred(checkout: Checkout) -> None:
-    usable = "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))"
-    if subprocess.run(["/usr/bin/env", "-i", "/usr/bin/python3", "-c", usable], check=False).returncode:
-        pytest.skip("no system Python that would do")
-    assert checkout.venv("python", PYTHON="").stdout == "/usr/bin/python3\n"
+def test_an_environment_with_an_old_python_is_replaced(checkout: Checkout) -> None:
+    checkout.python(is_old=True)
+    (checkout.directory / ".venv/bin").mkdir(parents=True)
+    shutil.copy(checkout.bin / "python3", checkout.directory / ".venv/bin/python")
+    checkout.python()
+    done = checkout.venv()
+    assert done.returncode == 0, done
+    assert "the Python of .venv is too old: starting over" in done.stderr
+
+
+@pytest.mark.system
+def test_the_projects_version_of_python_is_preferred(checkout: Checkout) -> None:
+    (checkout.directory / ".python-version").write_text("3.17\n")
+    assert checkout.venv("python", PYTHON="").stdout == "python3.17\n"
     assert checkout.venv("python").stdout == "python3\n", "unless another is asked for"
 
 
@@ -165,7 +174,7 @@ def test_an_old_python_is_refused(checkout: Checkout) -> None:
     checkout.python(is_old=True)
     refused = checkout.venv()
     assert refused.returncode == 1
-    assert "IronKV needs Python 3.11 or newer, and python3 is" in refused.stderr
+    assert "IronKV needs Python 3.14 or newer, and python3 is" in refused.stderr
 
 
 @pytest.mark.system

@@ -63,7 +63,7 @@ def node_behind(port: int) -> str:
     try:
         with Client("127.0.0.1", port, 5.0) as client:
             return info(client.call("INFO", "server"))["ironkv_node_id"]
-    except (OSError, ErrorReply):
+    except OSError, ErrorReply:
         return ""
 
 
@@ -83,7 +83,7 @@ def test_one_address_leads_to_the_leader_and_survives_its_loss(
         try:
             with Client("127.0.0.1", port, 10.0) as client:
                 return client.call("SET", "after", "2") == "OK"
-        except (OSError, ErrorReply):
+        except OSError, ErrorReply:
             return False
 
     wait_for(write, "the same address takes writes again")

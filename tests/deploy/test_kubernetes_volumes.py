@@ -98,7 +98,7 @@ def _quietly(question: object) -> bool:
     assert callable(question)
     try:
         return bool(question())
-    except (OSError, ErrorReply):
+    except OSError, ErrorReply:
         return False
 
 

@@ -64,7 +64,7 @@ def is_accepted_as_peer(host: str, settings: Settings, context: ssl.SSLContext) 
         link.sendall(wire.proof(given))
         try:
             return isinstance(receive(), wire.Proof)
-        except (ConnectionError, ssl.SSLEOFError):
+        except ConnectionError, ssl.SSLEOFError:
             return False
 
 

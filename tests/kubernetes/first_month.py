@@ -46,7 +46,7 @@ def crash(node: str) -> None:
         try:
             if f"/{node}.toml".encode() in file.read_bytes():
                 os.kill(int(file.parent.name), signal.SIGKILL)
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
 
 

@@ -69,7 +69,7 @@ class CheckedRun(ABC):
             self._check_keys()
             self._check_restore()
             self._stage(COMPLETE)
-        except (CannotRun, NoContainer):
+        except CannotRun, NoContainer:
             raise
         except Exception:
             self._recorder.violation(f"the run cannot go on: {traceback.format_exc()}")

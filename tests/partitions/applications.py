@@ -178,7 +178,7 @@ class Transfers(Application):
                 caller, bank, values[0] + 1,
                 ["SET", keys[payer], values[payer] - amount], ["SET", keys[payee], values[payee] + amount],
             )  # fmt: skip
-        except (NotDone, InDoubt):
+        except NotDone, InDoubt:
             caller.close()  # the connection may still watch the keys of this slot
             raise
 
@@ -378,7 +378,7 @@ class ClientCache(Application):
             for command in (["HELLO", "3"], ["CLIENT", "TRACKING", "ON"]):
                 try:
                     self._call(caller, command)
-                except (NotDone, InDoubt):
+                except NotDone, InDoubt:
                     caller.close()
                     raise
         for tally in caller.chance.sample(self._tallies, 3):

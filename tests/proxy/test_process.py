@@ -56,7 +56,7 @@ def get(url: str) -> str:
             return str(reply.read().decode())
     except urllib.error.HTTPError as refusal:
         refusal.close()
-    except (urllib.error.URLError, ConnectionError):
+    except urllib.error.URLError, ConnectionError:
         pass
     return ""
 

@@ -176,7 +176,7 @@ def start(history: History) -> str:
     try:
         integrity_check.check_files(history.path)
         node = cluster.boot(NODE).nodes[NODE]
-    except (FatalError, lmdb.Error):
+    except FatalError, lmdb.Error:
         return "stops"
     try:
         if node.core.recovering:
@@ -195,7 +195,7 @@ def check_tools(history: History, files: Files, scratch: Path) -> None:
         with OfflineNode(path) as node:
             digest = slot_codec.digest_of_keyspace(node.state(node.last).keyspace)
             found = Promises(node.journal.term_at_open, node.journal.voted_for, node.last, digest)
-    except (FatalError, lmdb.Error):
+    except FatalError, lmdb.Error:
         assert main(["verify", str(path)]), "verify"
         assert main(["dump", str(path)]), "dump"
         assert main(["export", str(path), str(scratch / "dump.rdb")]), "export"

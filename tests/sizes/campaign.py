@@ -81,7 +81,7 @@ def _resident(node: Node) -> int:
     try:
         pid = node.pid_path.read_text().split()[0]
         _, resident, of_files, *_ = map(int, Path(f"/proc/{pid}/statm").read_text().split())
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0
     return (resident - of_files) * os.sysconf("SC_PAGE_SIZE")
 

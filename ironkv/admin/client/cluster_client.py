@@ -169,7 +169,7 @@ class ClusterClient:
             self._client.socket.shutdown(socket.SHUT_WR)
             self._client.set_timeout(timeout_s)
             return self._client.read()
-        except (OSError, InvalidReply):
+        except OSError, InvalidReply:
             return None
         finally:
             self.close()

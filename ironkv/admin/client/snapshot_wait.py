@@ -60,6 +60,6 @@ class SnapshotWait:
                 return info(client.call("INFO", "persistence"))
         except ErrorReply as error:
             self._may_ask = error.code != "NOPERM"
-        except (OSError, InvalidReply):
+        except OSError, InvalidReply:
             pass  # the node may only refuse further connections
         return {}

@@ -304,7 +304,7 @@ class Node(BackgroundProgram):
             if error.code == "LOADING":
                 return self._loading_facts(timeout)
             return Facts.locked() if is_rejected_login(error) else None
-        except (OSError, InvalidReply):
+        except OSError, InvalidReply:
             return None
 
     def order_founding(self, *, force: bool = False) -> None:
@@ -344,5 +344,5 @@ class Node(BackgroundProgram):
         try:
             with Client(self.settings.host, self.settings.port, timeout, self._context()) as client:
                 return Facts.of(info_of_loading(client))
-        except (OSError, InvalidReply):
+        except OSError, InvalidReply:
             return None

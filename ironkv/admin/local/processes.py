@@ -68,7 +68,7 @@ class Process:
         try:
             pid, born = path.read_text().splitlines()[:2]
             process = cls(int(pid), born)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         return process if process.is_alive() else None
 

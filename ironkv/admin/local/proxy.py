@@ -51,7 +51,7 @@ class LocalProxy(BackgroundProgram):
                 client.call("PING")
         except ErrorReply as error:
             return outcome_of(error) is Outcome.FINAL
-        except (OSError, InvalidReply):
+        except OSError, InvalidReply:
             return False
         return True
 

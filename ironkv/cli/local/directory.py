@@ -360,7 +360,7 @@ def _settings(file: Path) -> NodeFileSettings:
         raise WrongUsage(f"{file}: {error}") from None
     except ValueError as error:
         raise WrongUsage(f"{file} is not valid TOML: {error}") from None
-    except (TypeError, AttributeError):
+    except TypeError, AttributeError:
         raise WrongUsage(f"{file} has a setting of the wrong type") from None
     ports = settings.port, settings.cluster_port, settings.http_port or 1
     if not all(type(each) is int and 1 <= each <= PORT_MAX for each in ports):
@@ -376,7 +376,7 @@ def _has_run(node: Node) -> bool:
         return False
     try:  # `storage.origins` writes this file, but needs more than the standard library
         return bool(json.loads((node.data_dir / "origins").read_bytes())["origins"][0]["continued_ms"])
-    except (OSError, ValueError, LookupError, TypeError):
+    except OSError, ValueError, LookupError, TypeError:
         return True
 
 

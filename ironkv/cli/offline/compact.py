@@ -274,7 +274,7 @@ def compact_into(
                     _copy(file, new / file.name)
             sync_directory(new)
             sync_own_name(new)
-        except (IronKVError, OSError, lmdb.Error, KeyboardInterrupt):
+        except IronKVError, OSError, lmdb.Error, KeyboardInterrupt:
             _empty(new)
             raise
         step("retire")

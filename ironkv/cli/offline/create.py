@@ -198,7 +198,7 @@ def lay_out(
             if origins or restore_id:
                 write_origins(path, incarnation, origins, restore_id)
             write_identity(path, name, cluster, members, incarnation)
-    except (IronKVError, OSError, lmdb.Error):
+    except IronKVError, OSError, lmdb.Error:
         for path in begun:
             remove_parts(path)
         raise

@@ -193,7 +193,7 @@ class SalvagedNode(OfflineNode):
         try:
             if self.journal.term(manifest.index) != manifest.term:
                 return  # the snapshot came from a leader, and this journal holds obsolete entries
-        except (KeyError, DamagedEntry):
+        except KeyError, DamagedEntry:
             return
         yield from (
             each for each in self.manifests[::-1] if each.index < manifest.index and self._joins(each)

@@ -424,7 +424,7 @@ def _repaired(node: OfflineNode, skip: Skip, options: argparse.Namespace) -> Ent
         raise Refused(f"entry {index} holds no commands: it is internal to Raft and cannot be skipped")
     try:
         return skip.applied(entry)
-    except (IndexError, FatalError):
+    except IndexError, FatalError:
         raise Refused(
             f"entry {index} has no item {skip.item} that this version can read, so nothing was skipped: "
             "check --item"

@@ -64,7 +64,7 @@ def host(text: str) -> str:
     """Check a host name or an IP address."""
     try:
         arguments.name(text).encode("idna")
-    except (argparse.ArgumentTypeError, UnicodeError):
+    except argparse.ArgumentTypeError, UnicodeError:
         raise argparse.ArgumentTypeError("must be a host name or an IP address") from None
     if "/" in text or text.count(":") == 1:
         raise argparse.ArgumentTypeError("must be only a host: use -p for the port, or -u for a URL")
@@ -93,7 +93,7 @@ def url(text: str) -> Url:
         parts = urlsplit(text)
         name = host(parts.hostname or "")
         port = 6379 if parts.port is None else parts.port
-    except (ValueError, argparse.ArgumentTypeError):
+    except ValueError, argparse.ArgumentTypeError:
         raise wrong from None
     scheme = re.fullmatch("(?:redis|valkey)(s?)", parts.scheme)
     database = re.fullmatch("/?|/([0-9]{1,9})/?", parts.path)

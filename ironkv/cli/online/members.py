@@ -225,6 +225,6 @@ def _leader(access: Access) -> str | None:
     try:
         with access.connect() as client:
             leader: str | None = mapped(client.call("RAFT", "STATUS"))["leader"]
-    except (Unreachable, ErrorReply):
+    except Unreachable, ErrorReply:
         return None
     return leader

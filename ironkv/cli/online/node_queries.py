@@ -62,7 +62,7 @@ def _ask_silent_proxy(access: Access) -> str:
     try:
         with replace(access, password=None).connect(timeout=ANSWER_S) as client:
             cause = info_of_loading(client).get("ironkv_proxy_outage")
-    except (OSError, InvalidReply):
+    except OSError, InvalidReply:
         return ""
     return f"{_OUTAGE}{cause}" if cause else ""
 

@@ -305,7 +305,7 @@ def _check_data_directory(directory: Path, settings: Settings) -> None:
         node = identity["node"]
         cluster = identity["cluster"]
         dropped = {*identity.get("members", ())} - {each.id for each in settings.cluster.nodes}
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise Refused(f"{file} is damaged: see docs/repair.md", exit_status.FATAL_ERROR) from None
     if node != settings.node.id:
         raise Refused(
@@ -333,7 +333,7 @@ def _check_same_ports(settings: Settings, node: str) -> None:
     try:
         old = tomllib.loads((INSTALLED / f"{settings.node.id}.toml").read_text("utf-8"))
         ports = old["server"]["port"], old["cluster"]["port"]
-    except (FileNotFoundError, ValueError, KeyError, TypeError):  # the bundle will repair this file
+    except FileNotFoundError, ValueError, KeyError, TypeError:  # the bundle will repair this file
         return
     if ports != (settings.server.port, settings.cluster.port):
         raise Refused(
@@ -370,7 +370,7 @@ def _is_too_early_for_certificate(content: dict[str, bytes], host: str) -> bool:
         old = {name: (INSTALLED / name).read_bytes() for name in (CERTIFICATE, AUTHORITY)}
         is_new = not is_accepted(content[CERTIFICATE], old[AUTHORITY])
         return is_new and is_accepted(old[CERTIFICATE], content[AUTHORITY])
-    except (FileNotFoundError, tls.TlsError):  # the bundle will repair these files
+    except FileNotFoundError, tls.TlsError:  # the bundle will repair these files
         return False
 
 
@@ -419,7 +419,7 @@ def _same_to_running_node(old: bytes | None, new: bytes) -> bool:
         trees = [tomllib.loads(each.decode()) for each in (old or b"", new)]
         for tree in trees:
             tree["cluster"]["nodes"] = len(tree["cluster"]["nodes"]) > 1
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return False
     return trees[0] == trees[1]
 
@@ -466,7 +466,7 @@ def _is_installed(file: _WantedFile) -> bool:
             _group_of(file),
             file.mode,
         )
-    except (FileNotFoundError, KeyError):
+    except FileNotFoundError, KeyError:
         return False
     return has_rights and file.path.read_bytes() == file.content
 

@@ -27,7 +27,7 @@ class LastAdopted:
         self._file = directory / FILE
         try:
             self.digests = sorted(map(bytes.fromhex, self._file.read_text().split()))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             self.digests = []
 
     def record(self, settings: SettingsUsers) -> None:

@@ -245,5 +245,5 @@ class RecentPast(Feature):
 def _load(file: Path) -> list[_RecentEvent]:
     try:
         return msgspec.json.decode(file.read_bytes(), type=list[_RecentEvent])
-    except (OSError, msgspec.MsgspecError):  # there is none, or the power failed while it was written
+    except OSError, msgspec.MsgspecError:  # there is none, or the power failed while it was written
         return []

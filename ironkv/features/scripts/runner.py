@@ -342,7 +342,7 @@ class Runner:
         self._slice_ends_ns = began_ns + charged.slice_ns
         try:
             return self._result(call, db, now_ms, context)
-        except (TakesLong, ExpiryNotLogged):
+        except TakesLong, ExpiryNotLogged:
             self._command_stats.keep_first(calls, failures)  # the script will run again
             raise
         finally:

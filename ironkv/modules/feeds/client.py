@@ -72,7 +72,7 @@ class FeedRecord(NamedTuple):
             events = found[b"events"].split()
             left = int(found[b"left"])
             return cls(id_, found[b"key"], found[b"type"], events, deadline_ms, value, left, found[b"prev"])
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             return None
 
 

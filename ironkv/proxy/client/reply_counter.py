@@ -54,7 +54,7 @@ class ReplyCounter:
         reader.feed(_MARK_WIRE)
         try:
             replies = [*iter(reader.gets, _INCOMPLETE)]
-        except (hiredis.HiredisError, TypeError, MemoryError):  # TypeError: a map whose keys are lists
+        except hiredis.HiredisError, TypeError, MemoryError:  # TypeError: a map whose keys are lists
             replies = []
         if not replies or replies[-1] != _MARK:
             self._reader = hiredis.Reader(notEnoughData=_INCOMPLETE)  # the old one is stuck within a reply

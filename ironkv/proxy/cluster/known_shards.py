@@ -121,7 +121,7 @@ class KnownShards:
             return
         try:
             offered = _decode_map(report.encoded_map)
-        except (ValueError, Mismatch):
+        except ValueError, Mismatch:
             return
         known = self._map
         if known is None or known.id != offered.id:

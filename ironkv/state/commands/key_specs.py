@@ -142,7 +142,7 @@ def keys_and_uses(command: Command, args: Args) -> list[tuple[bytes, tuple[str, 
             return found
         further = Counter(keys) - Counter(specified)
         return found + [(key, specs[-1].flags) for key in further.elements()]
-    except (CommandError, ValueError, IndexError):
+    except CommandError, ValueError, IndexError:
         return []
 
 

@@ -18,7 +18,7 @@ def keys_of(command: Command, args: Args) -> Sequence[bytes]:
     """Return the keys of a request; none if it is malformed, because it then fails whatever they hold."""
     try:
         return command.key_args(args)
-    except (CommandError, IndexError):
+    except CommandError, IndexError:
         return ()
 
 

@@ -454,7 +454,7 @@ def _categories(flags: frozenset[str], named: set[str]) -> frozenset[str]:
 TABLE: Final[dict[bytes, Command]] = {}
 """Commands by name in upper case and in lower case. `find` handles mixed case."""
 command_named: Final = TABLE.get
-"""`TABLE.get` for hot paths. Python 3.11 creates a bound method at each call on an imported name."""
+"""`TABLE.get` for hot paths. Python creates a bound method at each call on an imported name."""
 
 
 UNSUPPORTED: Final[dict[bytes, str]] = {}

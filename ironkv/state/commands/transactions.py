@@ -165,7 +165,7 @@ def _answer(part: Unlogged, db: Database, now_ms: int) -> Reply:
     """Return the reply to a command that only this node has. Its failure must not skip the later writes."""
     try:
         return part.answer(db, now_ms)
-    except (ExpiryNotLogged, FatalError):
+    except ExpiryNotLogged, FatalError:
         raise
     except Exception as error:
         return internal_error("exec", error)

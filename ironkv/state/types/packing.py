@@ -151,11 +151,11 @@ class PackedValue(bytes):
         items: list[Any]
         if self[0] == COMPRESSED:
             items = unpack_trusted(self.array())
-            return items
+            return items  # type: ignore[no-any-return]
         number, items = unpack_trusted(self)
         if _FORMS[number].encoding is INTSET:
             return (b"%d " * len(items) % tuple(items)).split()
-        return items
+        return items  # type: ignore[no-any-return]
 
     def unpacked(self) -> Structure:
         """Return the value as a new structure."""

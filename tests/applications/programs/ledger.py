@@ -31,7 +31,7 @@ class Call(NamedTuple):
     size: int = 0
 
     @classmethod
-    def of(cls, line: str) -> "Call":
+    def of(cls, line: str) -> Call:
         return cls(*(int(word) if word.isdigit() else word for word in line.split()))
 
     @property

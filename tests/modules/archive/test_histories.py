@@ -23,7 +23,7 @@ def stop_reason(node: Node) -> str:
     try:
         with node.connect() as client:
             return info(client.call("INFO", "cluster")).get("shard_stopped", "")
-    except (OSError, ErrorReply):
+    except OSError, ErrorReply:
         return ""
 
 

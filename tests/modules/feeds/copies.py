@@ -22,7 +22,7 @@ from ironkv.state.types.values import Value
 from tests.sim.checks import must
 
 Args: TypeAlias = list[bytes]
-Dialogue: TypeAlias = Generator[list[Args], list[Any], None]
+Dialogue: TypeAlias = Generator[list[Args], list[Any]]
 """Yields reads, and is sent their replies. After an error, its driver sends the same reads again."""
 
 _SLOT_NUMBERS = list(range(SLOTS))

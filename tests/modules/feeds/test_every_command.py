@@ -146,7 +146,7 @@ def _is_short(row: Command, data: Data, args: Args) -> bool:
         sys.setprofile(on_event)
         try:
             WriteMeter(Limits(), room).run(row, draft.database(0), [*args], NOW_MS)
-        except (TooLong, LimitExceeded, InsufficientMemory):
+        except TooLong, LimitExceeded, InsufficientMemory:
             return False
         except CommandError:
             pass

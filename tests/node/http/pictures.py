@@ -67,7 +67,7 @@ def shop(cluster: Cluster, stop: threading.Event) -> None:
                 while not stop.is_set():
                     _requests(client, pick)
                     time.sleep(0.08 + 0.03 * math.sin(time.time() / 7))
-        except (OSError, ErrorReply):
+        except OSError, ErrorReply:
             time.sleep(0.1)
 
 

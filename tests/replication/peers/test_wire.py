@@ -239,7 +239,7 @@ mails = st.tuples(
 def test_only_well_typed_messages_are_accepted(body: Any) -> None:
     try:
         packed = msgpack.packb(body)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return
     try:
         found = wire.parse(packed, "a", "b")

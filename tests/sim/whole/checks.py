@@ -485,7 +485,7 @@ def codec_fact(disk: Disk, index: int) -> Fact | None:
         return None
     try:
         return fact(codec.decode_entry(index, record))
-    except (FatalError, ValueError):
+    except FatalError, ValueError:
         return None
 
 

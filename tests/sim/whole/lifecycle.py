@@ -75,7 +75,7 @@ def continue_stop(process: Process, steps: Coroutine[float, None, None]) -> None
 
 
 @types.coroutine
-def _sleep(seconds: float) -> Generator[float, None, None]:
+def _sleep(seconds: float) -> Generator[float]:
     yield 1000 * seconds
 
 

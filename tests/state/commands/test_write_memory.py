@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import sys
 import tracemalloc
 from types import SimpleNamespace
 
@@ -161,7 +160,7 @@ def test_charges_bound_the_memory_that_a_write_keeps(db: Database) -> None:
                 tracemalloc.stop()
             replaced = 10 << 20 if args[1] == b"str" else 0  # the old value was not traced
             allowed = cost.memory + NOISE_BYTES + cost.scratch // 8 * (b"new" not in args)
-            if args[0] == b"BITOP" and sys.version_info >= (3, 14):
+            if args[0] == b"BITOP":
                 allowed += 2 << 20  # Python keeps small integers for reuse, with all their memory
             assert kept - replaced <= allowed, args[:4]
 

@@ -203,7 +203,7 @@ def _evidence(text: bytes) -> Evidence:
         raise CommandError(f"ERR the EVIDENCE argument must not exceed {EVIDENCE_MAX} bytes")
     try:
         return msgspec.json.decode(text, type=Evidence)
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         raise CommandError("ERR the EVIDENCE argument must be JSON in the uploader's format") from None
 
 

@@ -27,7 +27,7 @@ def _objection(url: str) -> CommandError | None:
         ended = subprocess.run(
             command, env=child_environment(), capture_output=True, text=True, timeout=TIMEOUT_S, check=False
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         reason = f"the archive {url} may hold this cluster's data, but could not be checked"
     else:
         if not ended.returncode:

@@ -59,7 +59,7 @@ def _read_rules(bucket: Bucket) -> list[ElementTree.Element] | None:
     except HTTPError as error:
         with error:
             return [] if b"NoSuchLifecycleConfiguration" in error.read() else None
-    except (OSError, HTTPException, ElementTree.ParseError, optional("obstore").exceptions.BaseError):
+    except OSError, HTTPException, ElementTree.ParseError, optional("obstore").exceptions.BaseError:
         return None
     return document.findall("{*}Rule") if document.tag.endswith("LifecycleConfiguration") else None
 

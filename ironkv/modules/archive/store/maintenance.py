@@ -113,7 +113,7 @@ def _is_among(archive: Archive, segment: Segment, frames: list[Frame]) -> bool:
     """Return whether all frames of a segment are among `frames`, as after an interrupted merge."""
     try:
         return all(frame in frames for frame in archive.segment_frames(segment))
-    except (Missing, FatalError):
+    except Missing, FatalError:
         return False
 
 

@@ -121,7 +121,7 @@ class _Folder:
         """Return a hash of each entry by index; none if the segment is encrypted, damaged or gone."""
         try:
             return {entry.index: hash(entry) for entry in self._archive.readable_entries(segment)}
-        except (FatalError, Missing):
+        except FatalError, Missing:
             return {}
 
     def chains(self) -> Iterator[set[Link]]:
@@ -146,7 +146,7 @@ class _Folder:
             return candidates[0]
         try:
             after_ms = self._archive.segment_frames(segment)[0].after_ms
-        except (FatalError, Missing):
+        except FatalError, Missing:
             after_ms = 0
         return max(
             candidates, key=lambda each: (_end(each).time_ms == after_ms, _end(each).precedes(segment.end))

@@ -249,7 +249,7 @@ class Source:
                 return True
             try:
                 greeted = _first_to_answer(self.nodes, self._tls(), head_start_s)
-            except (OSError, InvalidReply):  # it may only refuse further connections
+            except OSError, InvalidReply:  # it may only refuse further connections
                 return True
             greeted.client.close()
             return greeted.node == self.nodes[0]

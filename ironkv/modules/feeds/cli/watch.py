@@ -153,7 +153,7 @@ def _text_line(found: FeedRecord | Gap) -> str:
 def _time(ms: int) -> str:
     try:
         return f"{datetime.fromtimestamp(ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
-    except (ValueError, OverflowError, OSError):  # after the year 9999
+    except ValueError, OverflowError, OSError:  # after the year 9999
         return f"at {ms} ms"
 
 

@@ -147,7 +147,7 @@ def canonical(text: bytes) -> bytes:
         digits = text.translate(_AS_DIGITS)
         if b" " + _LONG_INTEGER in digits or digits.startswith(_LONG_INTEGER):
             value = _with_integers_in_range(value)
-    except (ValueError, OverflowError, msgspec.DecodeError):
+    except ValueError, OverflowError, msgspec.DecodeError:
         raise CommandError(_MALFORMED) from None
     return trimmed(encode(value))
 

@@ -254,7 +254,7 @@ class Import:
         try:  # the import's own connection may still be waiting for a reply
             with ClusterClient(access, patience_s=CLEANUP_S, answer_s=CLEANUP_S, any_node=True) as cluster:
                 run_command(cluster, b"DEL", name, db=item.db)
-        except (Refused, OSError, ErrorReply):
+        except Refused, OSError, ErrorReply:
             warn(f"the incomplete key db{item.db} {shown(name)} may be left: delete it, or repeat the import")
 
     def _write_in_parts(self, item: file.RdbKey, attempts: CommandAttempts) -> bool:

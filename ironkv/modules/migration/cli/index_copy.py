@@ -152,7 +152,7 @@ def explain_followed(cluster: ClusterClient) -> None:
     try:
         names = _names(cluster.call("FT._LIST"))
         aliases = [alias for name in names for alias in _names(cluster.call("FT.ALIASLIST", name))]
-    except (OSError, ErrorReply):  # a shard has no indexes, and the command has succeeded anyway
+    except OSError, ErrorReply:  # a shard has no indexes, and the command has succeeded anyway
         return
     if names:
         output.line(summary(names, aliases))

@@ -83,6 +83,6 @@ def locked_nodes(cluster: ClusterClient, owner: str) -> Iterator[None]:
                         f"cannot check on {subject} whether another migration tool is running ({error}). "
                         "The user needs +client|setname +client|list on the nodes"
                     ) from None
-            except (OSError, InvalidReply):
+            except OSError, InvalidReply:
                 continue
         yield

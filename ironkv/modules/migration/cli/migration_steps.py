@@ -354,7 +354,7 @@ def _check_same_source(status: Fields, new: Access) -> None:
     try:
         with new.connect(*parse_address(old), timeout=source_replicas.REACH_S) as client:
             replication = info(client.call("INFO", "replication"))
-    except (OSError, ErrorReply):
+    except OSError, ErrorReply:
         return
     if (replication.get("role"), replication.get("master_replid")) == ("master", replid):
         raise Refused(
@@ -772,7 +772,7 @@ def _lock_reachable(
             sources.append((source, is_fenced(client)))
         except MigrationLocked:
             raise
-        except (OSError, InvalidReply, ValueError):
+        except OSError, InvalidReply, ValueError:
             continue
     return sources
 

@@ -119,7 +119,7 @@ def definition_from(reply: Reply) -> IndexDefinition:
         definition = parse_create([*_create_words(_pairs(_plain(reply)), unknown)])
     except CommandError as error:
         raise IndexesRefused(str(error).removeprefix("ERR ")) from None
-    except (KeyError, TypeError, ValueError, AttributeError):
+    except KeyError, TypeError, ValueError, AttributeError:
         raise IndexesRefused("the reply to FT.INFO does not have the format of Redis 8") from None
     # A later release may show an option that changes the results. Ignoring it would drop it silently.
     if unknown:

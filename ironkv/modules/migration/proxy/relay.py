@@ -159,7 +159,7 @@ class Relay(Frontend, LinkOwner):
         try:
             state, lease_ms, reason, *_ = decode(wire)
             route.answer(RelayState(state), lease_ms / 1000, reason.decode())
-        except (TypeError, ValueError, AttributeError):
+        except TypeError, ValueError, AttributeError:
             self._error = text_of(wire)
             return
         self._error = ""

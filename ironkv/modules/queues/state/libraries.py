@@ -350,7 +350,7 @@ def _sidekiq_threads(view: View, prefix: bytes) -> tuple[Counter[bytes], Counter
                 queues = {each.encode() for each in process.queues}
                 threads.update(dict.fromkeys(queues, min(max(process.concurrency, 0), 1 << 20)))
                 busy.update(queues if work else ())
-    except (ValueError, RecursionError, msgspec.DecodeError):
+    except ValueError, RecursionError, msgspec.DecodeError:
         return None
     return (threads, running, busy) if len(names) <= WORKERS_MAX else None
 

@@ -61,7 +61,7 @@ def step_in(items: list[Any]) -> list[bytes]:
         return []
     try:
         words = _words(effects.decode_step(items[0][1]))
-    except (ValueError, Mismatch):  # of a newer version
+    except ValueError, Mismatch:  # of a newer version
         words = ["unknown"]
     return [effects.SHARD, *(word.encode() for word in words)]
 

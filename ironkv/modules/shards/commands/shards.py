@@ -160,7 +160,7 @@ def shards_join(db: Database, args: Args, now_ms: int) -> Reply:
     _check_unsharded(db.keyspace)
     try:
         known = decode_map(args[4])
-    except (ValueError, Mismatch):
+    except ValueError, Mismatch:
         raise CommandError("ERR the map must be a reply to SHARDS MAP") from None
     if not (known.shards and known.shards[0].members):
         raise CommandError("TRYAGAIN the map does not name the members of the first shard yet")

@@ -77,7 +77,7 @@ class HistoryCheck:
             return msgspec.json.decode(self._file.read_bytes(), type=StopRecord)
         except FileNotFoundError:
             return None
-        except (OSError, msgspec.MsgspecError):
+        except OSError, msgspec.MsgspecError:
             return StopRecord(
                 f"an earlier run had stopped serving, and its reason in the data directory's file `{FILE}` "
                 "cannot be read"

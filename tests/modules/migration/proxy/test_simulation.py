@@ -104,7 +104,7 @@ class World:
             for writer in self.writers:
                 writer.step()
 
-    def _switch(self) -> Generator[None, None, None]:
+    def _switch(self) -> Generator[None]:
         """Take the steps of `ironkv migrate` until the log shows the switch. Each `yield` lets time pass."""
         while True:
             match (yield from self._ask("PREPARE")):

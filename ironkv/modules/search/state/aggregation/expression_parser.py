@@ -66,8 +66,7 @@ _SPECIAL_FORMS: Final[dict[bytes, tuple[Callable[..., Expression], int, int]]] =
 }
 """Functions that need the row, or not all their arguments: the node, and the fewest and most arguments."""
 
-# Each token can match in one way only, so matching takes linear time. Possessive groups are avoided, because
-# early versions of Python 3.11 let them keep the text of a failed attempt, such as the `e` of `1e`.
+# Each token can match in one way only, so matching takes linear time.
 _TOKEN: Final = re.compile(
     rb"""\s*(?:
         (?P<number>\d+(?:\.\d*)?(?:[eE][-+]?\d+)?|\.\d+)

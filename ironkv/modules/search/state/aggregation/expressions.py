@@ -45,7 +45,7 @@ def _remainder(dividend: float, divisor: float) -> float:
 def _power(base: float, exponent: float) -> float:
     try:
         return math.pow(base, exponent)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         if base < 0 and not exponent.is_integer():
             return math.nan
         # The result has overflowed, or zero has a negative exponent.

@@ -68,7 +68,7 @@ def parts_of(seconds: float) -> time.struct_time | None:
     """Return the date and the time of day, or None if the number is out of range."""
     try:
         return time.gmtime(int(seconds))
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return None
 
 
@@ -81,7 +81,7 @@ def format_time(seconds: float, template: bytes) -> bytes | None:
     template = b"%%".join(each.replace(b"%s", b"%d" % seconds) for each in template.split(b"%%"))
     try:
         text = time.strftime(template.decode(), parts).encode()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return text if 0 < len(text) <= TEXT_BYTES_MAX else None
 
