@@ -8,6 +8,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ironkv.admin.diagnosis.findings import WARM_UP
+from ironkv.modules.queues.checks import FILLING, STUCK
+from ironkv.system import clock
 from ironkv.testing import Node
 from tests.long_run.clients import LIMIT_S
 from tests.long_run.deployment import Deployment
@@ -15,6 +17,9 @@ from tests.long_run.recording import DETAIL, Recorder
 
 PATIENCE_S: Final = 60.0
 """Seconds within which the doctor must notice a change."""
+STUCK_FROM_S: Final = 300.0
+STUCK_UNTIL_S: Final = 600.0
+"""Seconds without a worker after which the doctor may call a queue stuck, and after which it must."""
 TRUE_OF_THE_RUN: Final = {
     "elections", "restarts",  # a month's changes of leader happen within minutes
     # The nodes share one machine with all clients, and are throttled.
@@ -27,6 +32,19 @@ TRUE_OF_THE_RUN: Final = {
 Problems = list[dict[str, Any]]
 
 
+def names_only_the_backlogs(problems: Problems, backlogs: dict[str, float], now_s: float) -> bool:
+    """Return whether the problems are those that follow from `Recorder.backlogs`."""
+    others = [each for each in problems if not (backlogs and each["subject"] == FILLING)]
+    for queue, since_s in backlogs.items():
+        start = f"the queue {queue} in "
+        named = [each for each in others if each["subject"] == STUCK and each["text"].startswith(start)]
+        if not named and now_s - since_s > STUCK_UNTIL_S:
+            return False
+        if now_s - since_s >= STUCK_FROM_S:
+            others = [each for each in others if each not in named]
+    return not others
+
+
 class Doctor:
     """Each method waits until the doctor agrees, and records a violation if it never does."""
 
@@ -35,7 +53,10 @@ class Doctor:
         self._recorder = recorder
 
     def expect_health(self) -> None:
-        self._expect(lambda problems: not problems, "the cluster is healthy")
+        def is_right(problems: Problems) -> bool:
+            return names_only_the_backlogs(problems, {**self._recorder.backlogs}, clock.boot_s())
+
+        self._expect(is_right, "the cluster is healthy, and only the queues without workers are stuck")
 
     def expect_problem(self, subject: str, node: Node, level: str) -> None:
         def is_named(problems: Problems) -> bool:

@@ -38,6 +38,8 @@ KEPT_JOBS: Final = 100
 class QueueLibrary(NamedTuple):
     name: str
     file: str
+    queue: str
+    """Name of the queue in the doctor's findings."""
     workers: int
     in_hand: int
     """Most jobs that one error of a worker can affect."""
@@ -54,13 +56,25 @@ LOST_SUBSCRIPTION: Final = ("Connection to broker lost",)
 """What Celery says when the proxy has disconnected its subscriber."""
 LIBRARIES: Final = (
     QueueLibrary(
-        "BullMQ", "bullmq_jobs.cjs", workers=1, in_hand=1, repeats_after=EXPIRED_LOCK, keeps_completed=True
+        "BullMQ",
+        "bullmq_jobs.cjs",
+        "{bull}:work",
+        workers=1,
+        in_hand=1,
+        repeats_after=EXPIRED_LOCK,
+        keeps_completed=True,
     ),
-    QueueLibrary("RQ", "rq_jobs.py", workers=8, in_hand=1, is_slow=True),
+    QueueLibrary("RQ", "rq_jobs.py", "default", workers=8, in_hand=1, is_slow=True),
     QueueLibrary(
-        "Celery", "celery_jobs.py", workers=4, in_hand=2, repeats_after=LOST_SUBSCRIPTION, is_slow=True
+        "Celery",
+        "celery_jobs.py",
+        "celery",
+        workers=4,
+        in_hand=2,
+        repeats_after=LOST_SUBSCRIPTION,
+        is_slow=True,
     ),
-    QueueLibrary("the stream", "stream_jobs.py", workers=1, in_hand=100),
+    QueueLibrary("the stream", "stream_jobs.py", "events (billing)", workers=1, in_hand=100),
 )
 
 
@@ -198,6 +212,7 @@ class JobQueue:
         library = self._library
         hurry_at = time.monotonic() + 0.9 * duration_s if library.is_slow else math.inf
         with self._producer() as producer:
+            self._recorder.backlogs[library.queue] = clock.boot_s()
             self._grow(producer, self._backlog, over)
             with contextlib.ExitStack() as workers:
                 with maintenance:
@@ -205,12 +220,14 @@ class JobQueue:
                     count = min(library.workers, 3 + self._backlog // 1_000)
                     workers.enter_context(self._running_workers(count))
                     wait_for(first_job, f"{self.name} finishes a job", LIMIT_S, 0.2)
+                    self._recorder.backlogs[library.queue] = math.inf
                 self._drain(hurry_at)
             if left := len(self.ledger.waiting):
                 with maintenance, self._recorder.long_script():
                     self._recorder.event(NOTE, f"{self.name} finishes {left:,} jobs in bulk")
                     producer.call("finish_in_bulk", limit_s=LIMIT_S + left / 100)
                 self.ledger.close_backlog()
+            del self._recorder.backlogs[library.queue]
             self._recorder.event(NOTE, f"the backlog of {self.name} has drained")
             with self._running_workers(1):
                 if library.keeps_completed:

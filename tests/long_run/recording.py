@@ -45,6 +45,11 @@ class Recorder:
         """Whether an error of a client is a violation."""
         self.script_ends_at = -math.inf
         """Monotonic time at which the last `long_script` has ended; infinite while one runs."""
+        self.backlogs: dict[str, float] = {}
+        """Queues with a backlog, by their names in the doctor's findings.
+
+        The value is the monotonic time since which no worker has run, and infinite while the workers run.
+        """
         self._forbidden_errors: Counter[str] = Counter()
         (directory / SAMPLES).touch()
         self._began = clock.boot_s()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random
@@ -15,6 +16,7 @@ from ironkv.system import clock
 from tests.long_run.applications import DriftingCache, Sessions
 from tests.long_run.clients import InDoubt
 from tests.long_run.clocks import STEP_S, Clocks
+from tests.long_run.doctor import names_only_the_backlogs
 from tests.long_run.queues import (
     LIBRARIES,
     LOST_AFTER_S,
@@ -223,3 +225,25 @@ def test_only_a_full_cache_may_lose_keys(recorder: Recorder) -> None:
     client.info.return_value = {"used_memory": 30, "maxmemory": 100}
     with pytest.raises(Violation, match="keys have gone"):
         cache.take_turn(client)
+
+
+STUCK_CELERY = {"subject": "stuck queue", "text": "the queue celery in database 1 has 100,000 jobs"}
+FILLING_CELERY = {"subject": "filling queue", "text": "the backlog of jobs grows by 1 GB an hour"}
+
+
+@pytest.mark.parametrize(
+    ("problems", "backlogs", "is_right"),
+    [
+        ([], {}, True),
+        ([], {"celery": 600}, True),
+        ([], {"celery": 0}, False),
+        ([STUCK_CELERY, FILLING_CELERY], {"celery": 0}, True),
+        ([STUCK_CELERY], {"celery": 900}, False),
+        ([STUCK_CELERY], {"celery": math.inf}, False),
+        ([STUCK_CELERY], {"default": 600}, False),
+        ([FILLING_CELERY], {}, False),
+        ([{"subject": "nodes", "text": "node2 is down"}], {"celery": 900}, False),
+    ],
+)
+def test_the_doctor_must_name_exactly_the_queues_without_workers(problems, backlogs, is_right):
+    assert names_only_the_backlogs(problems, backlogs, 1_000) == is_right
