@@ -27,7 +27,7 @@ PRETENDER = """#!/bin/sh
 echo "$*" >>"{notes}"
 case "$*" in
     *"import venv, ensurepip"*) exit {has_venv} ;;
-    *"version_info < (3, 14)"*) exit {is_old} ;;
+    *"version_info < (3, 14, 5)"*) exit {is_old} ;;
     "-m venv "*)
         mkdir -p "$3/bin"
         cp "$0" "$3/bin/python"
@@ -174,7 +174,7 @@ def test_an_old_python_is_refused(checkout: Checkout) -> None:
     checkout.python(is_old=True)
     refused = checkout.venv()
     assert refused.returncode == 1
-    assert "IronKV needs Python 3.14 or newer, and python3 is" in refused.stderr
+    assert "IronKV needs Python 3.14.5 or newer, and python3 is" in refused.stderr
 
 
 @pytest.mark.system
