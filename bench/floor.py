@@ -43,9 +43,8 @@ class Journal:
         path.mkdir(parents=True, exist_ok=True)
         self._loop = loop
         self._at = 0
-        self._file = os.open(path / "journal", os.O_RDWR | os.O_CREAT, 0o600)
+        self._file = os.open(path / "journal", os.O_RDWR | os.O_CREAT | os.O_DSYNC, 0o600)
         os.write(self._file, bytes(FILE_BYTES))
-        os.fsync(self._file)
         self._orders: SimpleQueue[tuple[list[Entry], Callable[[], None]]] = SimpleQueue()
         Thread(target=self._run, daemon=True).start()
 
@@ -58,7 +57,7 @@ class Journal:
             data = b"".join([_RECORD.pack(index, len(entry)) + entry for index, entry in entries])
             if self._at + len(data) > FILE_BYTES:
                 self._at = 0
-            os.pwritev(self._file, [data], self._at, os.RWF_DSYNC)
+            os.pwrite(self._file, data, self._at)
             self._at += -(-len(data) // PAGE) * PAGE
             self._loop.call_soon_threadsafe(done)
 

@@ -1,7 +1,7 @@
 """Reads what people save and type: text files, passwords and paths.
 
 Nodes, the proxy and the tools often get the same file or the same Kubernetes Secret. They all read it with
-these functions, so they cannot disagree about its value. This module must import only the standard library.
+these functions, so they cannot disagree about its value. This module must need only the standard library.
 """
 
 from __future__ import annotations
@@ -10,11 +10,12 @@ import contextlib
 import json
 import os
 import re
-import tempfile
 import tomllib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
+
+from ironkv.system.memory_file import memory_file
 
 THOUSANDS: Final = r"[1-9][0-9]{0,2}\.[0-9]{3}"
 """Pattern of a number such as 10.000, which is ten in some countries and ten thousand in others."""
@@ -74,11 +75,7 @@ def pem_file(path: str | Path | None) -> Iterator[Any]:
     if text == data:
         yield path
         return
-    with (
-        open(os.memfd_create("pem"), "wb")
-        if hasattr(os, "memfd_create")
-        else tempfile.TemporaryFile() as copy
-    ):
+    with memory_file() as copy:
         copy.write(text)
         copy.seek(0)
         yield f"/dev/fd/{copy.fileno()}"

@@ -21,7 +21,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-CONDA_FORGE = "os.RWF_DSYNC,os.pidfd_open,signal.pidfd_send_signal"
+CONDA_FORGE = "os.RWF_DSYNC,os.copy_file_range,os.memfd_create,os.pidfd_open,signal.pidfd_send_signal"
 """Features that the Python of conda-forge lacks."""
 MACOS = (
     f"{CONDA_FORGE},/proc,/sys,os.eventfd,os.O_DIRECT,os.fdatasync,os.sched_getaffinity,os.pwritev,"
@@ -104,6 +104,7 @@ def imitate_macos() -> None:
 
     vars(fcntl).update(F_FULLFSYNC=F_FULLFSYNC, fcntl=control)
     vars(resource).update(getrusage=usage)
+    vars(os).update(process_cpu_count=os.cpu_count)
     vars(sys).update(platform="darwin")
 
 

@@ -6,6 +6,7 @@ For `Type=notify`, it returns when the service is ready. It does not apply the u
 
 from __future__ import annotations
 
+import ctypes
 import os
 import pwd
 import select
@@ -16,6 +17,16 @@ import subprocess
 import sys
 from collections import defaultdict
 from pathlib import Path
+
+SYS_PIDFD_OPEN = 434
+
+
+def open_pidfd(pid: int) -> int:
+    """Do what `os.pidfd_open` does, which the Python of conda-forge does not have."""
+    descriptor = ctypes.CDLL(None).syscall(SYS_PIDFD_OPEN, pid, 0)
+    if descriptor < 0:
+        raise ProcessLookupError(pid)
+    return descriptor
 
 
 def read_unit(name: str) -> dict[str, list[str]]:
@@ -68,14 +79,14 @@ def start(name: str, command: str = "ExecStart", **variables: str) -> None:
             stderr=log,
         )
         pid = service.pid
-        exit_event = os.pidfd_open(pid)
+        exit_event = open_pidfd(pid)
         while unit["Type"] == ["notify"]:
             if manager not in select.select([manager, exit_event], [], [])[0]:
                 sys.exit(f"{name} has failed:\n{Path(log.name).read_text()}")
             notification = manager.recv(4096)
             if notification.startswith(b"MAINPID="):
                 pid = int(notification.removeprefix(b"MAINPID="))
-                exit_event = os.pidfd_open(pid)
+                exit_event = open_pidfd(pid)
             if b"READY=1" in notification:
                 break
         Path(f"/run/{name}.pid").write_text(str(pid))
@@ -84,8 +95,9 @@ def start(name: str, command: str = "ExecStart", **variables: str) -> None:
 def stop(name: str) -> None:
     pid_file = Path(f"/run/{name}.pid")
     if pid_file.exists():
-        process = os.pidfd_open(int(pid_file.read_text()))
-        signal.pidfd_send_signal(process, signal.SIGTERM)
+        pid = int(pid_file.read_text())
+        process = open_pidfd(pid)
+        os.kill(pid, signal.SIGTERM)
         select.select([process], [], [])
         pid_file.unlink()
 

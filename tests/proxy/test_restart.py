@@ -20,6 +20,7 @@ import pytest
 from ironkv import exit_status
 from ironkv.admin.client.connection import Client, info
 from ironkv.admin.local.cluster import TIMEOUT
+from ironkv.admin.local.processes import Process
 from ironkv.proxy.program import socket_handover
 from ironkv.testing import Server, free_ports, surroundings, wait_for
 from ironkv.version import full_version
@@ -35,12 +36,6 @@ for number, each in enumerate(passed, 3):
 os.environ.update(LISTEN_PID=str(os.getpid()), LISTEN_FDS=str(len(passed)))
 os.execv(sys.argv[2], sys.argv[2:])
 """
-
-
-def _kill(process: int) -> None:
-    with contextlib.suppress(ProcessLookupError):
-        signal.pidfd_send_signal(process, signal.SIGKILL)
-    os.close(process)
 
 
 class Proxies:
@@ -99,7 +94,9 @@ class Proxies:
                 assert text != "STOPPING=1"
                 if text.startswith("MAINPID="):
                     main = int(text.removeprefix("MAINPID="))
-                    self._stack.callback(_kill, os.pidfd_open(main))
+                    process = Process.seen(main)
+                    assert process is not None
+                    self._stack.callback(process.send, signal.SIGKILL)
         return status, main
 
     def listed(self) -> list[dict[str, object]]:

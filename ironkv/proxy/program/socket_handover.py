@@ -38,6 +38,7 @@ from ironkv.proxy.client.passed_client import FORMAT, PassedClient, decode_clien
 from ironkv.proxy.core import TICK_S, ProxyCore
 from ironkv.proxy.handover import Handover, may_continue
 from ironkv.proxy.program.sockets import ListeningSockets
+from ironkv.system.memory_file import memory_file
 
 log = logging.getLogger(__name__)
 
@@ -151,7 +152,7 @@ async def pass_clients(
 
     def send(client: ClientSocket, passed: bytes) -> bool:
         try:
-            with open(os.memfd_create("ironkv-client"), "wb") as file:
+            with memory_file() as file:
                 file.write(passed)
                 file.seek(0)
                 descriptors = [client.transport.get_extra_info("socket").fileno(), file.fileno()]
