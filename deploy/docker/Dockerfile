@@ -1,6 +1,6 @@
 # docker build -f deploy/docker/Dockerfile -t ironkv .
 # docker run -d -p 127.0.0.1:6379:6379 -v ironkv:/data ironkv
-ARG BASE=python:3.13-slim-bookworm
+ARG BASE=python:3.15-slim-trixie
 FROM ${BASE} AS build
 WORKDIR /src
 # .dockerignore selects the files.
