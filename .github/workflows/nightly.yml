@@ -17,6 +17,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - id: list
         run: echo "campaigns=$(python3 -m tests --campaigns)" >>"$GITHUB_OUTPUT"
 

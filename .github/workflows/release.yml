@@ -38,6 +38,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - name: Compare the tag with the version
         run: test "$GITHUB_REF_NAME" = "v$(python3 -c 'import ironkv; print(ironkv.__version__)')"
       - uses: docker/setup-qemu-action@v3
