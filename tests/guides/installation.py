@@ -19,8 +19,8 @@ import redis
 
 from ironkv.testing import wait_for
 from tests.deploy.test_release import committed_copy
-from tests.guides.machines import Machines
-from tests.guides.sections import Section, command_of, shell
+from tests.guides.machines import PYTHON, Machines
+from tests.guides.sections import Section, command_of, filled, shell
 from tests.programs import ANY_REDIS, CHROMIUM, GARAGE, PROMETHEUS, SETPRIV
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -75,20 +75,35 @@ def link_to_checkout(machines: Machines, prefix: Path) -> None:
         (prefix / name).symlink_to(Path(sys.prefix, name))
 
 
+def build_wheel(checkout: Path, python: Path) -> Path:
+    """Build the wheel of a checkout as the guide says, and return the folder that has it.
+
+    No machine can reach a package index, so `packages` in that folder gets the dependencies for `python`.
+    """
+    Section("install.md", "Get a wheel", checkout).run("tools/release")
+    download = 'venv/bin/pip wheel --wheel-dir packages -c constraints.txt "$(echo ./*.whl)[archive]"'
+    shell(f"{python} -m venv venv && {download}", checkout / "dist")
+    return checkout / "dist"
+
+
+def require_python_for_services() -> None:
+    if PYTHON.is_relative_to("/home") or PYTHON.is_relative_to("/root"):
+        pytest.skip(f"NOT TESTED: the units may not run {PYTHON}, which is in a home directory")
+
+
 def install_wheel(machines: Machines, prefix: Path) -> None:
     """Build a wheel and install it on one machine as the guides say, and move the result to `prefix`.
 
-    The other machines get copies, because pip is slow. No machine can reach a package index, so the
-    dependencies are downloaded first.
+    The other machines get copies, because pip is slow.
     """
+    require_python_for_services()
     checkout = machines.shared / "checkout"
     committed_copy(checkout)
-    Section("install.md", "Get a wheel", checkout).run("tools/release")
-    download = 'venv/bin/pip wheel --wheel-dir packages -c constraints.txt "$(echo ./*.whl)[archive]"'
-    shell(f"/usr/bin/python3 -m venv venv && {download}", checkout / "dist")
+    dist = build_wheel(checkout, PYTHON)
     *_, run_pip = shlex.split(command_of("production.md", "Install IronKV", "ssh"))
+    run_pip = filled(run_pip, {"python3.15": PYTHON})
     offline = "export PIP_NO_INDEX=1 PIP_FIND_LINKS=packages"
-    machines.run(ADMIN, f"cd {checkout}/dist\n{offline}\n{run_pip}\nmv /opt/ironkv {prefix}")
+    machines.run(ADMIN, f"cd {dist}\n{offline}\n{run_pip}\nmv /opt/ironkv {prefix}")
 
 
 class Application:
@@ -101,11 +116,9 @@ class Application:
         self.may_fail = 0
         """Order that was in flight when all nodes were lost for good, so that its outcome is unknown."""
         folder = machines.shared / "shop"
-        packages = Path(redis.__file__).parents[1]
-        for package in (packages / "redis", *packages.glob("async_timeout")):  # the second for Python 3.11.2
-            shutil.copytree(package, folder / package.name)
+        shutil.copytree(Path(redis.__file__).parent, folder / "redis")
         shutil.copy(Path(__file__).with_name("shop.py"), folder)
-        machines.run(APP, SERVICE.format(name="shop", command=f"/usr/bin/python3 {folder}/shop.py"))
+        machines.run(APP, SERVICE.format(name="shop", command=f"{PYTHON} {folder}/shop.py"))
 
     def connect_to(self, url: str) -> None:
         """Start or restart the application with this URL."""
@@ -256,7 +269,7 @@ class Installation:
     def _ask_prometheus(self, path: str) -> Any:
         """Ask the Prometheus of node2, which keeps its history when the test replaces node1."""
         fetch = "import sys, urllib.request; print(urllib.request.urlopen(sys.argv[1]).read().decode())"
-        command = shlex.join(["/usr/bin/python3", "-c", fetch, f"http://127.0.0.1:9090/api/v1/{path}"])
+        command = shlex.join([str(PYTHON), "-c", fetch, f"http://127.0.0.1:9090/api/v1/{path}"])
         status, output = self.machines.attempt("node2", command)
         return {} if status else json.loads(output)["data"]
 

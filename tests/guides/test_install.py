@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.guides.installation import link_to_checkout
-from tests.guides.machines import Machines, machines
+from tests.guides.machines import PYTHON, Machines, machines
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 
@@ -49,7 +49,7 @@ def test_nothing_changes_before_all_checks_have_passed(network: Machines) -> Non
 
     from_pipe = f"ironkv-production/node1.tar | {IRONKV} install -"
     other = f"{IRONKV} init node1 node2 10.0.0.3 --dir other"
-    listener = "/usr/bin/python3 -m http.server 7001 >/dev/null 2>&1 & trap 'kill $!' EXIT"
+    listener = f"{PYTHON} -m http.server 7001 >/dev/null 2>&1 & trap 'kill $!' EXIT"
     for commands, reason in [
         (f"head -c 3000 {from_pipe}", "not a complete bundle"),
         (f"sed s/noeviction/noevictian/ {from_pipe}", "a checksum is wrong"),
@@ -144,9 +144,9 @@ def test_host_name_may_have_only_an_ipv6_address(network: Machines) -> None:
     assert network.run("node1", f'/opt/ironkv/bin/python -c "{login}" < six/app.secret') == "1\n"
     scrape = "import ssl, sys, urllib.request as r; r.urlopen(sys.argv[1], context=ssl.SSLContext())"
     for host in ("six", "10.0.0.1"):
-        network.run("node1", f"/usr/bin/python3 -c '{scrape}' https://{host}:8379/metrics")
+        network.run("node1", f"{PYTHON} -c '{scrape}' https://{host}:8379/metrics")
     wrong_token = scrape.replace("sys.argv[1]", 'r.Request(sys.argv[1], None, {"Authorization": "wrong"})')
-    network.attempt("node1", f"/usr/bin/python3 -c '{wrong_token}' https://10.0.0.1:8379/status")
+    network.attempt("node1", f"{PYTHON} -c '{wrong_token}' https://10.0.0.1:8379/status")
     audited = "grep -q console:10.0.0.1 /var/lib/ironkv/six/audit.log"
     network.run("node1", f"timeout 60 sh -c 'until {audited}; do sleep 1; done'")
 
