@@ -7,7 +7,7 @@ are two kinds of machines:
   a guide installs. Its `systemctl` is the stand-in of `systemctl.py`.
 - A booted machine is a container of `systemd-nspawn`, in which a real systemd runs the units with their
   sandbox. Its root directory has an overlay of this machine's `/usr`, and only a few files of `/etc`, so that
-  none of this machine's services starts there. It also sees the installation of `PYTHON`.
+  none of this machine's services starts there. It also sees this checkout and the Python of the tests.
 
 All machines run below one PID namespace, so the kernel kills all their processes when the test leaves it.
 """
@@ -90,7 +90,7 @@ for cgroup in {cgroups}; do
     echo $$ >$cgroup/${{PWD##*/}}/cgroup.procs
 done
 {nspawn} --boot --register=no --keep-unit --network-namespace-path=/proc/$$/ns/net --directory=root \\
-    --machine={name} --bind-ro={folder}/shared {bind_python} --console=passive --resolv-conf=off \\
+    --machine={name} --bind-ro={folder}/shared {binds} --console=passive --resolv-conf=off \\
     >nspawn.log 2>&1 &
 until first=$(pgrep --parent $! --exact systemd) && test -S /proc/$first/root/run/systemd/private; do
     kill -0 $! || {{ cat nspawn.log; exit 1; }}
@@ -146,7 +146,9 @@ class Machines:
         """Start a machine on which nothing is installed."""
         if is_booted:
             self.booted.add(name)
-        python = PYTHON.parents[1]
+        # A virtual environment may reach its Python through a link, which `sys.base_prefix` keeps.
+        pythons = {PYTHON.parents[1], Path(sys.base_prefix), Path(sys.prefix)}
+        programs = {*pythons, Path(__file__).resolve().parents[2]}
         script = (NETWORK + (BOOTED if is_booted else PLAIN)).format(
             folder=self._folder,
             files=tempfile.mkdtemp(prefix=f"{name}.", dir=self._folder),
@@ -154,7 +156,7 @@ class Machines:
             address=self._addresses[name],
             cgroups=shlex.join(map(str, self._cgroups)),
             nspawn=SYSTEMD_NSPAWN.find(),
-            bind_python="" if python.is_relative_to("/usr") else shlex.quote(f"--bind-ro={python}"),
+            binds=shlex.join(f"--bind-ro={path}" for path in programs if not path.is_relative_to("/usr")),
         )
         status, output = self._outside("unshare", "--mount", "--net", "bash", "-euc", script)
         assert status == 0, output
