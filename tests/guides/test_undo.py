@@ -9,7 +9,7 @@ import sys
 import textwrap
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -259,6 +259,10 @@ class Library:
         with subprocess.Popen(self._worker, env=self._environment, cwd=self._folder) as worker:
             try:
                 yield
+                worker.terminate()
+                # RQ misses a signal that arrives between a job and its next fetch, but obeys a second one.
+                with suppress(subprocess.TimeoutExpired):
+                    worker.wait(TIMEOUT / 2)
                 worker.terminate()
                 worker.wait(TIMEOUT)
             finally:

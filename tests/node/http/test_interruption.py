@@ -73,7 +73,8 @@ class Unanswering(Hung):
 
 def test_a_command_that_is_just_beginning_is_aborted_too_and_leaves_no_cycle(monkeypatch):
     def timeouts():
-        return sum(isinstance(each, asyncio.Timeout | command_runner.Call) for each in gc.get_objects())
+        found = [each for each in gc.get_objects() if isinstance(each, asyncio.Timeout | command_runner.Call)]
+        return sum("[active]" not in repr(each) for each in found)  # the console's charts wait, too
 
     monkeypatch.setattr(server, "ANSWER_S", 600)
     monkeypatch.setattr(command_runner, "TIMEOUT_S", 600)
