@@ -185,7 +185,10 @@ async def wait_while_connected(request: web.Request, work: Awaitable[T], timeout
 
 @web.middleware
 async def _track_request(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Mark the connection as busy, and close it after the response if half of `INPUT_MAX` is used up."""
+    """Mark the connection as busy, and close it after the response if half of `INPUT_MAX` is used up.
+
+    It is also closed if the request's body is still arriving, because the rest may use up the limit.
+    """
     connection = cast(_HttpConnection, request.protocol)
     connection.first_request_timer.cancel()
     connection.is_asking = True
@@ -200,7 +203,7 @@ async def _track_request(request: web.Request, handler: Handler) -> web.StreamRe
     finally:
         connection.is_asking = False
         connection.read_on()
-        if response is not None and connection.received > INPUT_MAX // 2:
+        if response is not None and (connection.received > INPUT_MAX // 2 or not request.content.is_eof()):
             response.force_close()
         del response  # an exception refers to this frame, and a node never frees an old cycle
 
