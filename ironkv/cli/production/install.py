@@ -126,8 +126,8 @@ def run(options: argparse.Namespace) -> int:
         _check_up_to_date(inventory, installed)
     if not _can_import("ironkv"):
         raise Refused(
-            f"the services cannot run IronKV from {PROGRAMS.parent}. Install it there with the system's "
-            "Python, readable for all users: docs/production.md#install-ironkv"
+            f"the services cannot run IronKV from {PROGRAMS.parent}. Install it there, readable for all "
+            "users, with a Python outside /home and /root: docs/install.md#get-python"
         )
     wanted = _proxy_files(content, inventory)
     keeps_certificate = False
