@@ -1,5 +1,6 @@
 // The session store of Express (connect-redis) and a rate limiter (rate-limiter-flexible), on node-redis.
-const { RedisStore } = require("connect-redis");
+// connect-redis exports only for `import`, which ignores NODE_PATH.
+const { RedisStore } = require(`${process.env.NODE_PATH}/connect-redis/dist/connect-redis.js`);
 const { RateLimiterRedis } = require("rate-limiter-flexible");
 const { createClient } = require("redis");
 const { report, serve, url } = require("./protocol.cjs");
