@@ -184,10 +184,16 @@ def load_authorities(context: ssl.SSLContext, path: str | Path) -> None:
         context.load_verify_locations(file)
 
 
-def verifying_context(authority: str) -> ssl.SSLContext:
-    """Return a client's context that trusts a user's CA file, or else the system's. Raises OSError."""
+def verifying_context(authority: str | None, folder: str | None = None) -> ssl.SSLContext:
+    """Return a client's context that trusts a user's CA file or folder, or else the system's CAs.
+
+    It accepts the same certificates as the nodes and redis-cli. By default, Python would refuse a CA from a
+    plain `openssl req -x509`, and would trust an intermediate CA without its root. Raises OSError.
+    """
     with pem_file(authority) as file:
-        return ssl.create_default_context(cafile=file)
+        context = ssl.create_default_context(cafile=file, capath=folder)
+    context.verify_flags &= ~(ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN)
+    return context
 
 
 def _no_password() -> str:

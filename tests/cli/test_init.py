@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import socket
+import ssl
 import subprocess
 import sys
 import threading
@@ -20,7 +21,7 @@ import pytest
 
 from ironkv import exit_status
 from ironkv.cli.__main__ import main
-from ironkv.cli.online.connection_options import endpoints_from
+from ironkv.cli.online.connection_options import endpoints_from, tls_context
 from ironkv.cli.parser import parse
 from ironkv.cli.production import authority, bundle, credentials, init, inventory, node_file
 from ironkv.config import sources
@@ -125,8 +126,9 @@ def test_ipv6_address_in_a_folder_of_an_earlier_version_still_works() -> None:
 
 
 def make_own_ca(key: Path, certificate: Path, options: str = "") -> None:
+    """Create a CA without the extension keyUsage, like a plain `openssl req -x509`."""
     request = "req -x509 -config /dev/null -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
-    is_ca = "-addext basicConstraints=critical,CA:TRUE -addext keyUsage=keyCertSign"
+    is_ca = "-addext basicConstraints=critical,CA:TRUE"
     words = f"{request} {is_ca} -subj /CN={certificate.stem} -keyout {key} -out {certificate} {options}"
     subprocess.run([OPENSSL.require(), *words.split()], check=True, capture_output=True)
 
@@ -135,6 +137,14 @@ def assert_certificate_works(host: str) -> None:
     for name, content in bundle_of(host).items():
         Path(name).write_bytes(content)
     assert tls.peer_rejection(tls.Files("node.pem", "node.pem", "ca.pem"), host) is None
+    server = tls.server_context(tls.Files("node.pem", "node.pem", "ca.pem", clients="no"))
+    for client in (tls.verifying_context("ca.pem"), tls_context("ca.pem")):
+        to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+        connecting = client.wrap_bio(to_client, to_server, server_hostname=host)
+        for side in (connecting, server.wrap_bio(to_server, to_client, server_side=True)):
+            with pytest.raises(ssl.SSLWantReadError):
+                side.do_handshake()
+        connecting.do_handshake()
 
 
 def test_own_ca_may_derive_its_key_identifier_in_any_way() -> None:

@@ -34,7 +34,7 @@ from ironkv.cli.local.directory import ClusterDirectory
 from ironkv.cli.production import inventory
 from ironkv.system import tls
 from ironkv.system.certificates import ContextSource
-from ironkv.system.user_input import expanded_in, pem_file, secret_in
+from ironkv.system.user_input import expanded_in, secret_in
 
 DEFAULTS: Final[dict[str, object]] = {
     "host": "127.0.0.1", "port": 6379, "user": "", "password": None, "askpass": False, "tls": False,
@@ -311,8 +311,7 @@ def tls_context(cacert: str | None, cacertdir: str | None = None) -> ssl.SSLCont
     if cacertdir:
         os.listdir(cacertdir)
     try:
-        with pem_file(cacert) as file:
-            context = ssl.create_default_context(cafile=file, capath=cacertdir)
+        context = tls.verifying_context(cacert, cacertdir)
     except ssl.SSLError:
         raise WrongUsage(f"--cacert: {cacert} contains no certificate in PEM format") from None
     context.check_hostname = False  # `Access` checks it: a certificate may be for the node's id

@@ -20,6 +20,7 @@ from xml.etree import ElementTree
 from ironkv.modules.archive.store.bucket import SILENCE_TIMEOUT, Bucket, BucketError
 from ironkv.modules.archive.store.catalog import DESCRIPTION
 from ironkv.modules.archive.store.encryption import optional
+from ironkv.system.tls import verifying_context
 
 GUIDE: Final = "docs/backup.md#buckets-with-versioning"
 _ENDPOINT: Final = "AWS_ENDPOINT_URL_S3"
@@ -54,7 +55,8 @@ def _applies(rule: ElementTree.Element, folder: str) -> bool:
 
 def _read_rules(bucket: Bucket) -> list[ElementTree.Element] | None:
     try:
-        with urlopen(_url_of_rules(bucket), timeout=SILENCE_TIMEOUT.total_seconds()) as reply:
+        timeout_s = SILENCE_TIMEOUT.total_seconds()
+        with urlopen(_url_of_rules(bucket), timeout=timeout_s, context=verifying_context(None)) as reply:
             document = ElementTree.parse(reply).getroot()
     except HTTPError as error:
         with error:
