@@ -16,6 +16,7 @@ from ironkv.cli.failure import Refused
 from ironkv.config.settings import ConfigError, Settings
 from ironkv.config.sources import load, load_here
 from ironkv.config.validation import DEFAULT, SECRETS, keys, nest
+from ironkv.system.file_status import exists
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -93,7 +94,7 @@ def _convert(options: argparse.Namespace) -> int:
     if options.target is None:
         print(text, end="")
         return 0
-    if options.target.exists() and not options.force:
+    if exists(options.target) and not options.force:
         raise Refused(f"{options.target} exists; --force overwrites it")
     options.target.write_text(text, encoding="utf-8")
     return 0

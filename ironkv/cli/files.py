@@ -14,6 +14,7 @@ from typing import BinaryIO
 from ironkv import exit_status
 from ironkv.cli.failure import Refused, WrongUsage, user_name
 from ironkv.storage.directory import replacing
+from ironkv.system.file_status import exists, is_dir, is_file
 
 
 def must_exist(path: Path) -> Path:
@@ -81,16 +82,16 @@ class Destination:
 
 def _check_destination(path: Path, *, force: bool) -> None:
     with contextlib.suppress(PermissionError):  # reported next, with the name of the file
-        if not must_exist(path.parent).is_dir():
+        if not is_dir(must_exist(path.parent)):
             raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), str(path.parent))
-        if path.exists() and not path.is_file():  # the new file would replace a device such as /dev/null
+        if exists(path) and not is_file(path):  # the new file would replace a device such as /dev/null
             raise WrongUsage(f"{path} is not a regular file: give a file name, or - for standard output")
     if not os.access(path.parent, os.W_OK | os.X_OK):
         raise Refused(
             f"cannot write {path.absolute()}: the user {user_name()} may not create files in that directory",
             exit_status.NO_PERMISSION,
         )
-    if path.exists() and not force:
+    if exists(path) and not force:
         raise Refused(f"{path} already exists (--force replaces it)")
 
 

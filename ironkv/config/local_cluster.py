@@ -11,6 +11,8 @@ import os
 from pathlib import Path
 from typing import Final
 
+from ironkv.system.file_status import exists, is_file
+
 LOCK: Final = Path("data/start_cluster.lock")
 SECRET: Final = Path("data/cluster.secret")
 TOKEN: Final = Path("data/console.token")
@@ -27,7 +29,7 @@ def node_file(directory: Path, node_id: str) -> Path | None:
     file = directory / "config" / f"{node_id}.toml"
     try:
         is_own = all((directory / each).lstat().st_uid == os.geteuid() for each in (LOCK, LOCK.parent))
-        return file if is_own and file.is_file() else None
+        return file if is_own and is_file(file) else None
     except OSError:
         return None
 
@@ -35,8 +37,8 @@ def node_file(directory: Path, node_id: str) -> Path | None:
 def mode_variables(directory: Path) -> dict[str, str]:
     """Return the environment variables for `--forward` and `--shards`, which override the nodes' files."""
     variables = {}
-    if (directory / FORWARD).exists():
+    if exists(directory / FORWARD):
         variables["IRONKV_SERVER_ON_FOLLOWER_WRITE"] = "forward"
-    if (directory / SHARDED).exists():
+    if exists(directory / SHARDED):
         variables["IRONKV_CLUSTER_SHARDED"] = "true"
     return variables

@@ -30,6 +30,7 @@ from ironkv.replication.peers.identity import Identity
 from ironkv.replication.peers.secret import join_proof
 from ironkv.storage.directory import refuse_if_moved
 from ironkv.system import tls
+from ironkv.system.file_status import exists
 
 if TYPE_CHECKING:
     from ironkv.config.settings import MemberSettings, Settings
@@ -52,7 +53,7 @@ def first_configuration(settings: Settings) -> Configuration:
     cluster = settings.cluster
     if not cluster.enabled:
         return Configuration()
-    if cluster.join and not (Path(settings.node.data_dir) / "identity").exists():
+    if cluster.join and not exists(Path(settings.node.data_dir) / "identity"):
         refuse_if_moved(Path(settings.node.data_dir))
         return _join_with_retry(settings)
     return Configuration(frozenset(node.id for node in cluster.nodes))

@@ -24,6 +24,7 @@ from ironkv.raft.configuration import ALONE, Configuration, addresses_of
 from ironkv.storage.advice import GUIDE
 from ironkv.storage.disk_space import NETWORK, filesystem
 from ironkv.storage.flush import flush, sync_directory, sync_own_name
+from ironkv.system.file_status import exists
 
 log = logging.getLogger(__name__)
 
@@ -85,7 +86,7 @@ class DataDirectory:
         except FileNotFoundError:
             refuse_if_moved(self.path)
             for part in ("journal", "snapshots"):
-                if (self.path / part).exists():
+                if exists(self.path / part):
                     raise FatalError(
                         f"data directory {self.path} holds {part} but no identity file: the directory was "
                         "not fully created, or the file was deleted. Put the file `identity` back, or "
@@ -109,7 +110,7 @@ class DataDirectory:
         except FatalError as fault:
             raise _damaged_identity(file, fault) from fault
         # Without its journal, the node has forgotten its promises, so this is a new incarnation.
-        if not (self.path / "journal" / "data.mdb").exists():
+        if not exists(self.path / "journal" / "data.mdb"):
             self._identity(node_id, cluster)
         elif type(found.get("birth")) is int:
             self.incarnation = found["birth"]
@@ -140,7 +141,7 @@ class DataDirectory:
         files = "identity", "journal/data.mdb", "snapshots/data.mdb"
         try:
             is_same = os.path.samestat(os.fstat(self._locks[0]), self.path.stat())
-            return is_same and all((self.path / file).exists() for file in files)
+            return is_same and all(exists(self.path / file) for file in files)
         except OSError:
             return False
 
@@ -169,7 +170,7 @@ def refuse_if_moved(path: Path) -> None:
 
 def _refuse_if_ahead(path: Path) -> None:
     file = path / AHEAD_FILE
-    if file.exists():
+    if exists(file):
         raise FatalError(
             f"{file.read_text(errors='replace').strip()}. The node does not start while {file} exists"
         )
@@ -178,7 +179,7 @@ def _refuse_if_ahead(path: Path) -> None:
 def _warn_if_readable(path: Path) -> None:
     """Log a warning if other users can read the data."""
     files = [path / part / "data.mdb" for part in ("journal", "snapshots")]
-    readable = any(file.exists() and file.stat().st_mode & stat.S_IROTH for file in files)
+    readable = any(exists(file) and file.stat().st_mode & stat.S_IROTH for file in files)
     if readable and path.stat().st_mode & stat.S_IXOTH:
         log.warning(
             "data directory %s can be read by every user of this machine: run `chmod -R go-rwx %s`",
@@ -197,7 +198,7 @@ def locked(path: Path, *, make: bool) -> list[int]:
     locks: list[int] = []
     try:
         locks.append(_locked(path, os.O_RDONLY | os.O_DIRECTORY))
-        if make or (path / "LOCK").exists():
+        if make or exists(path / "LOCK"):
             locks.append(_locked(path / "LOCK", os.O_RDWR | os.O_CREAT if make else os.O_RDONLY))
     except OSError:
         release(locks)

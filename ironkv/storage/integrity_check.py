@@ -26,6 +26,7 @@ from ironkv.errors import FatalError
 from ironkv.storage.advice import after_damage
 from ironkv.storage.directory import locked, release
 from ironkv.storage.lmdb_env import LMDB_SYSTEM_ERRORS, check_mappable
+from ironkv.system.file_status import exists
 
 PARTS: Final = ("journal", "snapshots")
 DATA: Final = "data.mdb"
@@ -58,7 +59,7 @@ def check_files(
     """
     for part in parts:
         file = directory / part / DATA
-        if file.exists() and (why := _damage(file, report)):
+        if exists(file) and (why := _damage(file, report)):
             raise FatalError(f"{file} is damaged: {why}. {after_damage(directory)}")
 
 

@@ -30,6 +30,7 @@ import lmdb
 
 from ironkv.storage.disk_space import disable_copy_on_write
 from ironkv.storage.flush import sync_directory
+from ironkv.system.file_status import exists
 
 LOCK_BYTES: Final = 8192
 """Size of LMDB's lock file for 126 readers."""
@@ -48,7 +49,7 @@ def open_env(
     a new environment is created without copy-on-write (`disable_copy_on_write`).
     """
     map_size = _fitting(map_size, path / "data.mdb")
-    if not readonly and not (path / "data.mdb").exists():
+    if not readonly and not exists(path / "data.mdb"):
         _make(path, map_size, tables, in_place=in_place)
     with nullcontext(path) if readonly else _with_lock_in_memory(path) as directory:
         try:
@@ -110,7 +111,7 @@ def _fitting(map_size: int, file: Path) -> int:
     -v` may allow far less, and the heap and other databases need some too. The size is never reduced below
     twice the size of the existing `file`.
     """
-    least = max(2 * file.stat().st_size if file.exists() else 0, 16 << 20)
+    least = max(2 * file.stat().st_size if exists(file) else 0, 16 << 20)
     while map_size // 2 >= least:
         try:
             mmap.mmap(-1, 4 * map_size, flags=mmap.MAP_PRIVATE, prot=0).close()

@@ -23,8 +23,8 @@ PLANTS = (
     Plant(
         "lost files: the last copy in memory exits with its directory",
         "replication/disk/persistence.py",
-        "self._env.leader() and not self._env.driver.leading and not path.exists()",
-        "not path.exists()",
+        "self._env.leader() and not self._env.driver.leading and not exists(path)",
+        "not exists(path)",
         DELETED,
     ),
     Plant(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import shutil
 import sys
 from collections.abc import Iterator
@@ -16,7 +18,7 @@ from hypothesis import strategies as st
 from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
 from ironkv.storage import codec
-from ironkv.storage.journal import Journal
+from ironkv.storage.journal import WAL_FILE, Journal
 from ironkv.storage.journal_writer import JournalWriter
 
 MAP = 16 << 20
@@ -579,3 +581,23 @@ def test_note_commit_stores_the_commit_index(journal: Journal) -> None:
     journal.note_commit(15)
     reopen(journal)
     assert (journal.term_at_open, journal.voted_for, journal.commit) == (2, "a", 15)
+
+
+def test_a_failed_stat_is_not_taken_for_a_lost_database(path, monkeypatch):
+    path.mkdir()
+    journal = Journal(path, MAP)
+    journal.close()
+    (path / WAL_FILE).touch()
+    before = sorted(path.iterdir())
+    stat = os.stat
+
+    def fail(file, **options):
+        if Path(file) == path / "data.mdb":
+            raise OSError(errno.EIO, "Input/output error")
+        return stat(file, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "stat", fail)
+        with pytest.raises(OSError, match="Input/output error"):
+            Journal(path, MAP)
+    assert sorted(path.iterdir()) == before

@@ -24,6 +24,7 @@ from ironkv.admin.local.proxy import LocalProxy
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.local.ports import PORT_MAX, ClusterPorts, free_port
 from ironkv.config import local_cluster
+from ironkv.system.file_status import exists, is_file
 from ironkv.system.user_input import InputError, expanded_in, parse_toml, read_text
 
 VARIABLE: Final = "IRONKV_START_DIR"
@@ -58,12 +59,12 @@ class ClusterDirectory:
         """
         # Removed from the environment, because the nodes would inherit it as an unknown setting.
         from_environment = expanded_in(VARIABLE, os.environ.pop(VARIABLE, ""))
-        fallback = Path() if Path("config/node1.toml").exists() else DEFAULT
+        fallback = Path() if exists(Path("config/node1.toml")) else DEFAULT
         return cls(Path(os.path.realpath(given or from_environment or fallback)))
 
     def command(self, words: str) -> str:
         """Return the command line for a subcommand on this cluster, for messages."""
-        if (self.path / "start_cluster.sh").is_file():
+        if is_file(self.path / "start_cluster.sh"):
             return f"./start_cluster.sh {words}"
         return f"ironkv cluster {words} --dir {shlex.quote(str(self.path))}"
 
@@ -125,7 +126,7 @@ class ClusterDirectory:
 
     def shards(self, cluster: NodeSet) -> dict[str, NodeSet]:
         """Return the nodes of each shard by its name. A cluster without shards has one, without a name."""
-        if not self.sharded_mark.exists():
+        if not exists(self.sharded_mark):
             return {"": cluster}
         names = dict.fromkeys(node.settings.cluster_name for node in cluster.nodes)
         return {
@@ -170,7 +171,7 @@ class ClusterDirectory:
             )
         reserved += [*ports, *(each for pair in own for each in pair)]
         inherited = _inherited(cluster.nodes[0])
-        if not self.sharded_mark.exists():
+        if not exists(self.sharded_mark):
             self.formed_mark.touch()
         number = max(map(_number, files)) + 1
         self._write(_node_files(number, ports, reserved, name, len(shards), inherited), is_sharded=True)
@@ -191,7 +192,7 @@ class ClusterDirectory:
             why = f"there is no cluster in {self.path}: `{self.command('start')}` creates one"
             raise Refused(why, exit_status.NO_INPUT)
         installed = Path(sys.executable).with_name("ironkv-server")
-        command = (str(installed),) if installed.exists() else (sys.executable, "-m", "ironkv")
+        command = (str(installed),) if exists(installed) else (sys.executable, "-m", "ironkv")
         cluster = NodeSet([Node(_settings(file), self.path, command=command) for file in files])
         share_secret(cluster, make=False)
         self.share_mode(cluster)
@@ -244,7 +245,7 @@ class ClusterDirectory:
         """
         if os.environ.get(TOKEN) or any(node.settings.has_token for node in cluster.nodes):
             return ""
-        if not self.token_file.exists():
+        if not exists(self.token_file):
             members = {member for node in cluster.nodes for member in node.settings.members}
             is_elsewhere = bool(members - {node.id for node in cluster.nodes})
             if is_elsewhere or any(map(_has_run, cluster.nodes)):
@@ -268,11 +269,11 @@ class ClusterDirectory:
         """Lock the directory, so that only one start or stop runs at a time."""
         (self.path / "data").mkdir(exist_ok=True)
         has_marks = self.path / "data" / "marks-founded-clusters"
-        if not (self.path / local_cluster.LOCK).exists():
+        if not exists(self.path / local_cluster.LOCK):
             has_marks.touch()
         with (self.path / local_cluster.LOCK).open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            if not has_marks.exists():  # the directory is from 1.0.0rc1, where every start founded a cluster
+            if not exists(has_marks):  # the directory is from 1.0.0rc1, where every start founded a cluster
                 for shard in self.shards(self.open()).values():
                     note_founded(self.founded_mark(shard))
                 has_marks.touch()
@@ -344,7 +345,7 @@ def _inherited(node: Node) -> Sections:
 
 def _read_port(file: Path) -> int:
     """Return the port in a file, or 0 if the file does not exist. Raises WrongUsage."""
-    if not file.exists():
+    if not exists(file):
         return 0
     text = read_text(file).strip()
     if not (text.isdecimal() and 1 <= int(text) <= PORT_MAX):
@@ -372,7 +373,7 @@ def _settings(file: Path) -> NodeFileSettings:
 
 def _has_run(node: Node) -> bool:
     """Return whether a node has been started with its data directory. A restore makes one before that."""
-    if not (node.data_dir / "identity").exists():
+    if not exists(node.data_dir / "identity"):
         return False
     try:  # `storage.origins` writes this file, but needs more than the standard library
         return bool(json.loads((node.data_dir / "origins").read_bytes())["origins"][0]["continued_ms"])
@@ -392,7 +393,7 @@ def share_secret(cluster: NodeSet, *, make: bool) -> None:
     if given or not members or any(node.settings.has_secret for node in cluster.nodes):
         return
     path = cluster.nodes[0].directory / local_cluster.SECRET
-    if not path.exists():
+    if not exists(path):
         if not make or elsewhere or any(map(_has_run, cluster.nodes)):
             return
         draft = path.with_suffix(".new")

@@ -29,6 +29,7 @@ from ironkv.cli.local.ports import (
     check_proxy_ports_are_free,
     choose_ports,
 )
+from ironkv.system.file_status import exists
 
 NODES: Final = 3
 
@@ -148,7 +149,7 @@ def _changing(directory: ClusterDirectory, options: argparse.Namespace) -> Itera
 
 def _start(options: argparse.Namespace) -> int:
     directory = _directory(options)
-    if options.forward and (options.shards or directory.sharded_mark.exists()):
+    if options.forward and (options.shards or exists(directory.sharded_mark)):
         raise WrongUsage("--forward does not work with shards, whose nodes redirect their clients")
     if not directory.files():
         node_count = (options.nodes or NODES) * (options.shards or 1)
@@ -182,7 +183,7 @@ def _start(options: argparse.Namespace) -> int:
         if not options.forward:
             if not running:
                 directory.forward_mark.unlink(missing_ok=True)
-        elif not directory.forward_mark.exists():  # the mode is read at start, and must be the same on all
+        elif not exists(directory.forward_mark):  # the mode is read at start, and must be the same on all
             lifecycle.stop([cluster[name] for name in running], GRACE_S)
             directory.forward_mark.touch()
             names += running
@@ -242,7 +243,7 @@ def _shut_down(nodes: Sequence[Node], proxy: LocalProxy | None, grace_s: float) 
 
 def _form_shards(directory: ClusterDirectory, cluster: NodeSet) -> None:
     """Form the shards of a new directory, once all their nodes run."""
-    is_new = directory.sharded_mark.exists() and not directory.formed_mark.exists()
+    is_new = exists(directory.sharded_mark) and not exists(directory.formed_mark)
     if is_new and all(node.process() is not None for node in cluster.nodes):
         from ironkv.modules.shards.cli import (
             sharding,  # late, because it needs more than the standard library
@@ -255,8 +256,8 @@ def _show(
     directory: ClusterDirectory, cluster: NodeSet, options: argparse.Namespace, *, after_start: bool = False
 ) -> int:
     proxy = directory.proxy(cluster)
-    if directory.sharded_mark.exists():
-        is_formed = directory.formed_mark.exists()
+    if exists(directory.sharded_mark):
+        is_formed = exists(directory.formed_mark)
         return status.show_shards(
             directory.shards(cluster),
             proxy,
@@ -329,7 +330,7 @@ def _logs(options: argparse.Namespace) -> NoReturn:
     chosen = [node.log_path for node in _chosen(cluster, options.ids)]
     if (proxy := _chosen_proxy(directory, cluster, options.ids)) is not None:
         chosen.append(proxy.log_path)
-    paths = [str(path) for path in chosen if path.exists() or options.follow]
+    paths = [str(path) for path in chosen if exists(path) or options.follow]
     if not paths:
         raise Refused(f"there is no log yet: {', '.join(map(str, chosen))}", exit_status.NO_INPUT)
     sys.stdout.flush()

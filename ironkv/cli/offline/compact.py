@@ -49,6 +49,7 @@ from ironkv.storage.disk_space import is_full
 from ironkv.storage.flush import flush, sync_directory, sync_own_name
 from ironkv.storage.journal import WAL_FILE, Journal
 from ironkv.storage.kept_flush import UNDO_GUIDE, read_kept_flush
+from ironkv.system.file_status import exists, is_dir, is_file
 
 TEMPORARY: Final = "compact.new"
 DATA: Final = "data.mdb"
@@ -185,7 +186,7 @@ def _is_unfinished_copy(old: Path, new: Path) -> bool:
     """Return whether `new` contains only files that an interrupted move of this node has left there."""
     arriving = next(new.glob(f"{ARRIVING}*"), None)
     identity = old / "identity"
-    if arriving is None or not identity.exists() or (new / "identity").exists():
+    if arriving is None or not exists(identity) or exists(new / "identity"):
         return False
     own = {arriving.name, "LOCK", "snapshots", "snapshots.new", "journal.new", *NOT_DATA, *os.listdir(old)}
     return own.issuperset(os.listdir(new)) and identity.read_bytes().startswith(arriving.read_bytes())
@@ -294,7 +295,7 @@ def _finish_move(old: Path, new: Path) -> bool:
     """
     for moved in old.glob(f"{MOVED}*"):
         arriving = new / moved.name.replace(MOVED, ARRIVING)
-        if arriving.exists():
+        if exists(arriving):
             sync_directory(old)
             arriving.rename(new / "identity")
             sync_directory(new)
@@ -306,12 +307,12 @@ def _copy(source: Path, target: Path) -> None:
     """Copy a file or a folder, and fsync the copy. Modification times are kept, and sockets are skipped."""
     if source.is_symlink():
         target.symlink_to(source.resolve())
-    elif source.is_dir():
+    elif is_dir(source):
         target.mkdir()
         for file in source.iterdir():
             _copy(file, target / file.name)
         sync_directory(target)
-    elif source.is_file():
+    elif is_file(source):
         shutil.copy2(source, target)
         with target.open("rb") as copy:
             flush(copy.fileno())

@@ -35,6 +35,7 @@ from ironkv.storage.origins import Ancestry, Origin, shown_id, write_origins
 from ironkv.storage.snapshots.capture import Capture
 from ironkv.storage.snapshots.chunks import Chunker, Digests, extras
 from ironkv.storage.snapshots.store import Chunk, Manifest, Record, SnapshotStore
+from ironkv.system.file_status import exists, is_dir
 
 BATCH: Final = 32
 """Number of snapshot chunks to write in one LMDB transaction."""
@@ -51,11 +52,11 @@ NOT_DATA: Final = ("lost+found", SCRATCH)
 def must_be_empty(nodes: dict[str, Path]) -> None:
     """Raise FileExistsError unless each directory is empty or missing. `nodes` maps node ids to paths."""
     for path in nodes.values():
-        if path.exists() and any(each.name not in NOT_DATA for each in path.iterdir()):
+        if exists(path) and any(each.name not in NOT_DATA for each in path.iterdir()):
             remedy = (
                 "It holds the data of a node: choose a new directory, or stop that node and move its "
                 "directory away"
-                if (path / "identity").exists()
+                if exists(path / "identity")
                 else "Choose a new directory, or move this one away"
             )
             raise FileExistsError(f"{path} is not empty. {remedy}")
@@ -110,7 +111,7 @@ def scratch_in(nodes: dict[str, Path]) -> Iterator[Path]:
     Raises FileExistsError if another process is using that folder, and OSError.
     """
     home = next(iter(nodes.values()))
-    existed = home.exists()
+    existed = exists(home)
     scratch = home / SCRATCH
     scratch.mkdir(parents=True, exist_ok=True)
     try:
@@ -210,7 +211,7 @@ def remove_parts(path: Path) -> None:
     """Delete the files that `lay_out` has written. Delete the directory too if it is empty then."""
     for part in (path / name for name in (*PARTS, "LOCK")):
         with contextlib.suppress(OSError):
-            shutil.rmtree(part) if part.is_dir() else part.unlink()
+            shutil.rmtree(part) if is_dir(part) else part.unlink()
     with contextlib.suppress(OSError):
         path.rmdir()
 

@@ -46,6 +46,7 @@ from ironkv.storage.origins import Ancestry, read_origins, shown_id
 from ironkv.storage.snapshots.journal_check import find_mismatch
 from ironkv.storage.snapshots.store import Damaged, Manifest, SnapshotStore
 from ironkv.system.cgroups import replay_cache_bytes
+from ironkv.system.file_status import exists, is_file
 
 
 class CannotApply(FatalError):
@@ -69,10 +70,10 @@ class OfflineNode(DataSource):
 
     def __init__(self, path: Path, *, writable: bool = False, accept_loss: bool = False) -> None:
         self.path = path
-        if not (must_exist(path) / "identity").is_file():
+        if not is_file(must_exist(path) / "identity"):
             refuse_if_moved(path)
             why = f"{path} is not the data directory of an IronKV node: it has no identity file"
-            if (path / "journal").exists() or (path / "snapshots").exists():
+            if exists(path / "journal") or exists(path / "snapshots"):
                 raise FatalError(why)
             if inner := sorted([*path.glob("*/identity"), *path.glob("data/*/identity")]):
                 why += f". Try {' or '.join(str(each.parent) for each in inner[:3])}"
@@ -103,7 +104,7 @@ class OfflineNode(DataSource):
         return Journal(self.path / "journal", readonly=not writable, accept_loss=True)
 
     def _open_snapshots(self, opened: ExitStack) -> SnapshotStore | None:
-        if not (self.path / "snapshots" / "data.mdb").exists():
+        if not exists(self.path / "snapshots" / "data.mdb"):
             return None
         check_files(self.path, ["snapshots"])
         return SnapshotStore(self.path / "snapshots", readonly=True)
@@ -218,7 +219,7 @@ class OfflineNode(DataSource):
                 f"{self.path} is recovering: the node started without data, and may still be missing "
                 "entries that the other nodes have"
             )
-        if (self.path / REFETCH_FILE).exists():
+        if exists(self.path / REFETCH_FILE):
             warn(
                 f"the data in {self.path} may be wrong: it did not match the data of the other nodes. Use "
                 "the directory of another node if you can"

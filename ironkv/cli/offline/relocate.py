@@ -22,6 +22,7 @@ from ironkv.config.sources import load_here
 from ironkv.raft.configuration import Address, Configuration
 from ironkv.raft.messages import EntryKind
 from ironkv.storage.relocation_record import RelocationRecord, write_relocation
+from ironkv.system.file_status import exists
 
 EPILOG = """\
 example:
@@ -69,7 +70,7 @@ def run(options: argparse.Namespace) -> int:
             "relocate`"
         )
     directory = Path(settings.node.data_dir)
-    if not directory.exists():
+    if not exists(directory):
         raise Refused(
             f"{directory.absolute()} does not exist. Run this command in the working directory of the node, "
             "or add --dir. A node that has lost its data needs no relocation"

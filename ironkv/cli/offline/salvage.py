@@ -37,6 +37,7 @@ from ironkv.storage.journal import JOURNAL_TABLES, Journal
 from ironkv.storage.lmdb_pages import copy_readable
 from ironkv.storage.snapshots.salvage import SnapshotLoss, load_intact_chunks
 from ironkv.storage.snapshots.store import SNAPSHOT_TABLES, Damaged, Manifest, SnapshotStore
+from ironkv.system.file_status import exists
 
 CONSEQUENCES: Final = (
     "Later writes were applied without the lost data, so they may have other results than their clients "
@@ -78,7 +79,7 @@ class SalvagedNode(OfflineNode):
 
     def _open_snapshots(self, opened: ExitStack) -> SnapshotStore | None:
         """Open the snapshots. If that fails, return None, so that the journal can still be read."""
-        if not (self.path / "snapshots" / DATA).exists():
+        if not exists(self.path / "snapshots" / DATA):
             return None
         try:
             path = self._readable("snapshots", SNAPSHOT_TABLES, opened)

@@ -26,6 +26,7 @@ from ironkv.cli.online.shard_queries import read_cluster
 from ironkv.cli.pages import with_full_paths
 from ironkv.cli.production import passwords
 from ironkv.cli.production.inventory import Inventory
+from ironkv.system.file_status import is_dir
 
 MARKS: Final = {
     Level.FINE: "[green]✓[/green]",
@@ -54,7 +55,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Run all checks, print the findings and return the exit status for the worst."""
     endpoints = endpoints_from(options)
-    if options.data_dir is not None and not must_exist(options.data_dir).is_dir():
+    if options.data_dir is not None and not is_dir(must_exist(options.data_dir)):
         raise WrongUsage(f"--data-dir: {options.data_dir} is not a directory")
     folder = _folder_of_init(options)
     try:

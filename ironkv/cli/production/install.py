@@ -50,6 +50,7 @@ from ironkv.storage.directory import replacing
 from ironkv.storage.disk_space import NETWORK, filesystem
 from ironkv.storage.high_water import HighWaterMark
 from ironkv.system import cgroups, tls, x509
+from ironkv.system.file_status import exists, is_dir, is_file
 from ironkv.system.process_info import listening_pids, port_owner
 from ironkv.system.units import size
 
@@ -149,7 +150,7 @@ def run(options: argparse.Namespace) -> int:
             any(file.read_by == service for file in files) or _content_of(OUTDATED / service) == pid.encode()
         )
     ]
-    stopped = [service for service, pid in pids.items() if not pid and STARTED.exists()]
+    stopped = [service for service, pid in pids.items() if not pid and exists(STARTED)]
     machine = inventory.host if node else socket.gethostname()
     with arguments.commentary(options):
         for change in _changes(files, pids):
@@ -205,7 +206,7 @@ def _check_machine(inventory: Inventory, installed: Inventory | None, *, is_behi
                 "docs/members.md#change-an-address-in-the-production-setup"
             )
     for file in (*INSTALLED.glob("*.toml"), INSTALLED / "tools.env"):
-        if file.exists():
+        if exists(file):
             raise Refused(f"{file} was written by hand, so this machine may belong to another cluster")
     # A new node stores its list of founders, and would wait for a misspelled one even after a correction.
     addresses = {host: _resolve(host) for host in inventory.hosts}
@@ -298,7 +299,7 @@ def _check_data_directory(directory: Path, settings: Settings) -> None:
     if (kind := filesystem(directory)) in NETWORK:
         raise Refused(f"{directory} is on {kind}, a network file system: mount a local disk at {DATA}")
     file = directory / "identity"
-    if not file.is_file():
+    if not is_file(file):
         return
     try:
         identity = json.loads(file.read_bytes())
@@ -437,10 +438,10 @@ def _changes(files: list[_WantedFile], pids: dict[str, str]) -> Iterator[_Planne
             yield _PlannedChange(f"create the user {user}", partial(_create_user, user))
     for file in files:
         yield _PlannedChange(f"write {file.path}", partial(_install, file, pids.get(file.read_by, "")))
-    if COMMAND_LINK.parent.is_dir() and not os.path.lexists(COMMAND_LINK):
+    if is_dir(COMMAND_LINK.parent) and not os.path.lexists(COMMAND_LINK):
         yield _PlannedChange(f"link {COMMAND_LINK}", partial(COMMAND_LINK.symlink_to, PROGRAMS / "ironkv"))
     yield _PlannedChange("let systemd read the units", partial(_run, "systemctl", "daemon-reload"))
-    if STARTED.exists():
+    if exists(STARTED):
         return
     yield _PlannedChange(f"enable {' and '.join(pids)}", partial(_run, "systemctl", "enable", *pids))
     for service, pid in pids.items():
@@ -450,7 +451,7 @@ def _changes(files: list[_WantedFile], pids: dict[str, str]) -> Iterator[_Planne
 
 
 def _content_of(path: Path) -> bytes | None:
-    return path.read_bytes() if path.exists() else None
+    return path.read_bytes() if exists(path) else None
 
 
 def _group_of(file: _WantedFile) -> int:

@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 
 from ironkv import exit_status
 from ironkv.cli.failure import Refused
+from ironkv.system.file_status import exists
 from ironkv.system.user_input import read_utf8
 
 INVENTORY: Final = "cluster.json"
@@ -135,7 +136,7 @@ class Inventory(NamedTuple):
     def read(cls, folder: Path) -> Inventory | None:
         """Return the inventory of a folder, or None if the folder has none. Raises Refused, OSError."""
         file = folder / INVENTORY
-        return cls.parse(file.read_bytes(), file) if file.exists() else None
+        return cls.parse(file.read_bytes(), file) if exists(file) else None
 
     def encode(self) -> bytes:
         return f"{json.dumps(self._asdict(), indent=2)}\n".encode()
@@ -195,7 +196,7 @@ def address(host: str, port: int) -> str:
 def admin_password(folder: Path) -> str:
     """Return the password of `admin` that the cluster knows. Raises Refused, OSError."""
     old = folder / f"{ADMIN_SECRET}.old"
-    return read_secret(old if old.exists() else folder / ADMIN_SECRET)
+    return read_secret(old if exists(old) else folder / ADMIN_SECRET)
 
 
 def secret_in_shell(command: str) -> str:

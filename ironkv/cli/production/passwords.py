@@ -29,6 +29,7 @@ from ironkv.cli.production import bundle
 from ironkv.cli.production.inventory import ADMIN, ADMIN_SECRET, admin_password, read_secret, secret_in_shell
 from ironkv.cli.production.node_file import IN_SETTINGS, SECRETS, USERS, password_hash
 from ironkv.config.validation import Tree, value_at
+from ironkv.system.file_status import exists
 
 ALL_USERS: Final = (*USERS, "default")
 ON_A_MACHINE: Final = (*IN_SETTINGS, ADMIN)
@@ -89,7 +90,7 @@ def old_secrets(folder: Path, hosts: Sequence[str], secrets: Mapping[str, str], 
             old.pop(name, None)
     # After a second edit, the cluster still has the secret from before the first one.
     files = {name: folder / f"{name}.secret.old" for name in SECRETS}
-    return old | {name: read_secret(file) for name, file in files.items() if file.exists()}
+    return old | {name: read_secret(file) for name, file in files.items() if exists(file)}
 
 
 def as_files(secrets: Mapping[str, str], suffix: str = "") -> dict[str, bytes]:
@@ -151,7 +152,7 @@ def judge_rejection(folder: Path, access: Access) -> Finding | None:
     if (access.user, access.password) != (ADMIN, admin_password(folder)):
         return None
     old = folder / f"{ADMIN_SECRET}.old"
-    if old.exists():
+    if exists(old):
         remedy = f"If the cluster has the password in {ADMIN_SECRET} already, delete {old}"
         return trouble("passwords", f"the cluster rejects the password in {old}. {remedy}")
     return trouble(

@@ -36,6 +36,7 @@ from ironkv.cli.production.node_file import (
     checked,
     own_settings,
 )
+from ironkv.system.file_status import exists
 from ironkv.system.user_input import parse_toml, read_utf8
 
 
@@ -75,7 +76,7 @@ def files_from(copy: Path) -> dict[str, bytes]:
 def _given_passwords(copy: Path) -> dict[str, str]:
     """Return the passwords in the copy, all but one from the operator. Raises Refused, OSError."""
     files = {user: copy / f"{user}.secret" for user in USERS}
-    missing = [file for file in files.values() if not file.exists()]
+    missing = [file for file in files.values() if not exists(file)]
     if missing:
         raise Refused(
             "a machine has only the hashes of some passwords, so write them into "

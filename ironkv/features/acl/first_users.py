@@ -37,6 +37,7 @@ from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER
 from ironkv.storage.directory import replacing
+from ironkv.system.file_status import exists
 
 log = logging.getLogger(__name__)
 
@@ -165,7 +166,7 @@ class FirstUsers(Feature, Observer):
         path = Path(self.settings.server.aclfile).resolve()  # replace the file, not a symbolic link to it
         try:
             with replacing(path) as out:
-                if path.exists():
+                if exists(path):
                     os.fchmod(out.fileno(), stat.S_IMODE(path.stat().st_mode))
                 out.writelines(users[name].line() + b"\n" for name in sorted(users))
         except OSError as error:

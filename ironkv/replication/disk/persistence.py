@@ -51,6 +51,7 @@ from ironkv.storage.snapshots.store import Damaged, Manifest, SnapshotStore, los
 from ironkv.storage.snapshots.transfer import SnapshotReceiver, SnapshotSender
 from ironkv.storage.snapshots.writer import SnapshotWriter
 from ironkv.system import pacing
+from ironkv.system.file_status import exists
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
@@ -245,7 +246,7 @@ class Persistence:
         its memory. It keeps running, so that an operator can take a backup.
         """
         path = self.directory.path
-        if self.lacking and self._env.leader() and not self._env.driver.leading and not path.exists():
+        if self.lacking and self._env.leader() and not self._env.driver.leading and not exists(path):
             raise FatalError(
                 f"{path.absolute()} was deleted or moved while the node ran. If it was moved, move it back. "
                 f"Otherwise see {GUIDE} before you start the node again"

@@ -54,7 +54,7 @@ PLANTS = (
     Plant(
         "a backup deletes other files in its folder",
         "modules/archive/cli/backup.py",
-        "if file.name not in names or not file.is_file():",
+        "if file.name not in names or not is_file(file):",
         "if False:",
         ("tests/modules/archive/test_replacing.py",),
     ),

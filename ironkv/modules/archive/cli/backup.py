@@ -40,6 +40,7 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.slot_ranges import format_slots
 from ironkv.storage.flush import sync_directory
 from ironkv.storage.snapshots.store import Manifest
+from ironkv.system.file_status import exists, is_dir, is_file
 from ironkv.system.user_input import files_in
 
 ATTEMPTS: Final = 5
@@ -102,7 +103,7 @@ def _make(options: argparse.Namespace) -> int:
     """Back up all shards. Raises Refused, OSError."""
     keys = backups.recipients(options)
     began = time.monotonic()
-    if not (options.file and options.file.is_dir()):
+    if not (options.file and is_dir(options.file)):
         Destination(options.file, force=options.force)  # wrong arguments show before any connection
     access = access_from(options)
     shards = _shards_of(access)
@@ -171,7 +172,7 @@ def _new_folder(path: Path | None, shards: Sequence[ShardInfo], *, force: bool) 
         new.mkdir()
         yield new
         _check_replaceable(path, [file.name for file in new.iterdir()], force=force)  # hours may have passed
-        if path.exists():
+        if exists(path):
             path.rename(old)
         new.rename(path)
         sync_directory(path.parent)
@@ -189,15 +190,15 @@ def _check_replaceable(folder: Path, names: Collection[str], *, force: bool) -> 
     another name could be an unrelated backup, which must not be deleted. Its header cannot be used to find
     out, because the header may be encrypted.
     """
-    if not folder.exists():
+    if not exists(folder):
         return
-    if not folder.is_dir():
+    if not is_dir(folder):
         raise Refused(
             f"{folder} already exists and is not a folder, but the backup of a sharded cluster needs a "
             "folder: move that file away, or choose another name"
         )
     for file in sorted(folder.iterdir()):
-        if file.name not in names or not file.is_file():
+        if file.name not in names or not is_file(file):
             raise Refused(
                 f"{folder} holds {file.name}, which is not the backup of a current shard and will not be "
                 "deleted. Move that file away, or name a new folder"

@@ -18,6 +18,7 @@ from ironkv.modules.archive.store import backup_file, encryption
 from ironkv.modules.archive.store.catalog import DESCRIPTION
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.storage.snapshots.store import Manifest
+from ironkv.system.file_status import exists, is_dir
 from ironkv.system.user_input import files_in
 
 
@@ -29,7 +30,7 @@ def open_backup(
         return ArchiveSource(path, key_files, at, history)
     if history:
         raise WrongUsage("--history works only with the URL of an archive")
-    if path.is_dir():
+    if is_dir(path):
         refuse_folder(path)
         return None
     stream = path.open("rb")
@@ -48,7 +49,7 @@ def open_backup(
 
 def refuse_folder(path: Path) -> None:
     """Raise Refused if a directory is an archive, or holds backups, such as those of a sharded cluster."""
-    if (path / DESCRIPTION).exists():
+    if exists(path / DESCRIPTION):
         raise Refused(f"{path} is an archive: give its URL, {path.resolve().as_uri()}", exit_status.NO_INPUT)
     files = files_in(path, f"*{backups.SUFFIX}")
     if files and not any([*path.glob("identity*"), *path.glob("*.manifest")]):

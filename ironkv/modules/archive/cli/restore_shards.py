@@ -59,6 +59,7 @@ from ironkv.state.commands.cluster.raft import NAME
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.slot_ranges import format_ranges, format_slots, ranges_of
+from ironkv.system.file_status import is_dir, is_file
 from ironkv.system.user_input import files_in
 
 Addresses: TypeAlias = dict[str, tuple[str, int, int]]
@@ -96,7 +97,7 @@ def address(text: str) -> tuple[str, tuple[str, int, int]]:
 
 def is_wanted(options: argparse.Namespace) -> bool:
     """Return whether the options ask for all shards."""
-    is_folder = isinstance(options.file, Path) and options.file.is_dir()
+    is_folder = isinstance(options.file, Path) and is_dir(options.file)
     return any("/" in name for name in options.into) or (is_folder and bool(_contents(options.file)))
 
 
@@ -126,7 +127,7 @@ def run(options: argparse.Namespace, limit: Limit) -> int:
                 "--at cannot be used to restore all shards from backup files or data directories: omit "
                 "--at, or give the URL of an archive"
             )
-        elif options.file is not None and options.file.is_dir():
+        elif options.file is not None and is_dir(options.file):
             logs = _of_folder(options.file, keys, stack)
         else:
             raise WrongUsage(
@@ -206,13 +207,13 @@ def _by_shard(into: Mapping[str, Path]) -> dict[str, dict[str, Path]]:
 def _contents(folder: Path) -> list[Path]:
     """Return the backup files and data directories in a folder."""
     found = files_in(folder)
-    return [each for each in found if each.suffix == backups.SUFFIX or (each / "identity").is_file()]
+    return [each for each in found if each.suffix == backups.SUFFIX or is_file(each / "identity")]
 
 
 def _of_folder(folder: Path, keys: Keys, stack: ExitStack) -> list[ShardLog]:
     logs = []
     for path in _contents(folder):
-        if path.is_dir():
+        if is_dir(path):
             section = section_of_directory(stack.enter_context(OfflineNode(path)))
         else:
             section = ReplaySection(partial(backups.opened, path, keys))

@@ -22,6 +22,7 @@ from ironkv.config.archive_url import normalized
 from ironkv.modules.archive.store.encryption import optional
 from ironkv.modules.archive.store.store_variables import allows_http, variables_problem
 from ironkv.storage.flush import flush, sync_directory, sync_own_name
+from ironkv.system.file_status import exists, is_dir, is_file
 
 SILENCE_TIMEOUT: Final = timedelta(seconds=20)
 """Time without any data after which a download fails. A download that makes progress may take any time."""
@@ -80,7 +81,7 @@ class Bucket:
             if self._directory is None:
                 self._store = self._connect(timeout=timedelta(days=1), read_timeout=SILENCE_TIMEOUT)
                 return
-            if create and not self._directory.exists():
+            if create and not exists(self._directory):
                 self._directory.mkdir(parents=True, exist_ok=True)
                 sync_own_name(self._directory)
             self._directory.stat()
@@ -124,14 +125,14 @@ class Bucket:
         with self._explained(""):
             if self._directory is None:
                 found = self._library.list(self._store).collect()
-            elif self._creates and not self._directory.exists():  # it was deleted, and `put` makes it again
+            elif self._creates and not exists(self._directory):  # it was deleted, and `put` makes it again
                 found = []
             else:  # it may be a mount point, whose lost+found only root can read
                 found = []
                 for each in self._directory.iterdir():
-                    if each.name != "lost+found" and each.is_dir():
+                    if each.name != "lost+found" and is_dir(each):
                         found += self._library.list(self._store, each.name).collect()
-                    elif each.is_file() and "#" not in each.name:  # obstore's name for an unfinished file
+                    elif is_file(each) and "#" not in each.name:  # obstore's name for an unfinished file
                         found.append({"path": each.name, "size": each.stat().st_size})
             return {each["path"]: each["size"] for each in found}
 
@@ -233,7 +234,7 @@ def _write_file(directory: Path, name: str, data: bytes, *, may_replace: bool) -
             try:
                 file.hardlink_to(unfinished)
             except OSError:
-                if file.exists():
+                if exists(file):
                     raise
                 return  # the file system has no hard links, so nothing is stored (`Bucket.create`)
     finally:

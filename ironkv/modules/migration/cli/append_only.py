@@ -29,6 +29,7 @@ from ironkv.state.rdb.formats.reader import ByteSource
 from ironkv.state.tables import feature_level
 from ironkv.system import transit
 from ironkv.system.cgroups import replay_cache_bytes
+from ironkv.system.file_status import is_dir, is_file
 from ironkv.system.user_input import files_in, read_utf8
 
 _HEAD_BYTES: Final = 4096
@@ -43,7 +44,7 @@ def naming_change(path: Path | None) -> Iterator[None]:
     try:
         yield
     except Corrupt as error:
-        if path is None or not path.is_file():
+        if path is None or not is_file(path):
             raise
         with path.open("rb") as stream:
             cause = transit.change_in_transit(stream.read(transit.HEAD_BYTES))
@@ -54,7 +55,7 @@ def naming_change(path: Path | None) -> Iterator[None]:
 
 def is_append_only(path: Path) -> bool:
     """Return whether this is an append-only directory, or a file with commands. Raises Corrupt, OSError."""
-    if path.is_dir():
+    if is_dir(path):
         return True
     with path.open("rb") as stream:
         head = stream.read(_HEAD_BYTES)
@@ -97,7 +98,7 @@ class AppendOnlyReading(file.RdbExtras):
                     self._apply_part(stream, each.stat().st_size, is_last=each == paths[-1])
             except Corrupt as error:
                 raise type(error)(f"{each.name} {error}") from None
-        if not path.is_dir() and self.aux.get(b"aof-base") == b"1" and path.suffix == ".rdb":
+        if not is_dir(path) and self.aux.get(b"aof-base") == b"1" and path.suffix == ".rdb":
             self.dropped.add(
                 "all writes after this base file, which are in the rest of its append-only directory"
             )
@@ -194,7 +195,7 @@ class AppendOnlyReading(file.RdbExtras):
 
 def _parts(path: Path) -> list[Path]:
     """Return the files of an append-only directory in order, or the file itself. Raises Corrupt, OSError."""
-    if not path.is_dir():
+    if not is_dir(path):
         return [path]
     manifests = files_in(path, "*.manifest")
     if len(manifests) != 1:

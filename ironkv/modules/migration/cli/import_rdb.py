@@ -53,6 +53,7 @@ from ironkv.state.rdb import file
 from ironkv.state.rdb.formats.corrupt import Corrupt, Unsupported
 from ironkv.state.types.streams import Stream
 from ironkv.state.types.write_limits import WriteLimits
+from ironkv.system.file_status import is_dir, is_file
 
 SHOWN_MAX: Final = 100
 """Maximum skipped keys that are listed. All are counted."""
@@ -161,7 +162,7 @@ def _opened(options: argparse.Namespace, skipped: Skipped, report: Report) -> It
         return
     on_unsupported = skipped.add if options.skip_unknown else None
     path: Path | None = options.file
-    if path is not None and path.is_dir():
+    if path is not None and is_dir(path):
         refuse_folder(path)
     if path is not None and not path.is_fifo() and is_append_only(path):
         yield AppendOnlyReading(path, on_unsupported, report)
@@ -173,7 +174,7 @@ def _opened(options: argparse.Namespace, skipped: Skipped, report: Report) -> It
             backup = BackupSource(stream, path or Path("standard input"), options.identity)
             yield FileReading(backup, report, measures=options.flush)
             return
-        if path is not None and path.is_file():
+        if path is not None and is_file(path):
             report("checking the file", None)
             file.verify(stream)
             stream.seek(0)
