@@ -124,7 +124,11 @@ static int64_t behind(int fd, ssize_t done) { return is_ours(fd) ? (int64_t)REAL
     return done;
 
 ssize_t write(int fd, const void *bytes, size_t length) {
-    LOGGED(REAL(write)(fd, bytes, length), 'W', behind(fd, done), bytes)
+    /* Python's signal handler writes to a pipe, also in a thread that holds the lock. */
+    static ssize_t (*real)(int, const void *, size_t);
+    if (!real) real = REAL(write);
+    if (!is_ours(fd)) return real(fd, bytes, length);
+    LOGGED(real(fd, bytes, length), 'W', behind(fd, done), bytes)
 }
 ssize_t pwrite(int fd, const void *bytes, size_t length, off_t at) {
     LOGGED(REAL(pwrite)(fd, bytes, length, at), 'W', at, bytes)
