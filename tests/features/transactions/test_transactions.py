@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.features.transactions.queue import TransactionQueue
+from ironkv.state.commands.table import Command
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode, clusters
 
 ABORTED = "-EXECABORT Transaction discarded because of previous errors."
@@ -443,3 +444,15 @@ def test_fault_in_a_read_skips_no_write_on_the_leader(
     assert "internal error" in str(failed)
     leader.cluster.advance(100)
     assert [value(node, b"b") for node in leader.cluster.nodes.values()] == [b"1"] * 3
+
+
+@pytest.mark.parametrize("error", [KeyError, MemoryError])
+def test_no_write_runs_if_the_check_of_another_fails_unexpectedly(leader, monkeypatch, error):
+    def verify(command, args, keyspace):
+        if command.name == "EXPIRE":
+            raise error
+
+    monkeypatch.setattr(Command, "verify", verify)
+    *_, reply = leader.client().ask("MULTI", "SET a 1", "EXPIRE a 10", "EXEC")
+    assert str(reply).startswith("-EXECABORT")
+    assert value(leader, b"a") is None
