@@ -5,6 +5,7 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from ironkv.errors import FatalError
 from tests.sim.whole import seeds
 
 if TYPE_CHECKING:
@@ -35,5 +36,12 @@ def after_start(computer: Computer) -> None:
 def _send_late(computer: Computer, command: list[bytes]) -> None:
     """Send the command, unless all nodes in the settings are empty. A second cluster would then be right."""
     cluster = computer.cluster
-    if not all(cluster.computers[name].promised().recovering for name in computer.file):
+    if any(_has_data(cluster.computers[name]) for name in computer.file):
         cluster.order(computer, [command])
+
+
+def _has_data(computer: Computer) -> bool:
+    try:
+        return not computer.promised().recovering
+    except FatalError:  # the record is damaged, so the operator is about to empty this disk
+        return False
