@@ -206,7 +206,7 @@ def _by_shard(into: Mapping[str, Path]) -> dict[str, dict[str, Path]]:
 
 def _contents(folder: Path) -> list[Path]:
     """Return the backup files and data directories in a folder."""
-    found = files_in(folder)
+    found = [each for each in files_in(folder) if each.name != "lost+found"]  # only root can read that
     return [each for each in found if each.suffix == backups.SUFFIX or is_file(each / "identity")]
 
 
