@@ -74,9 +74,10 @@ class UserEdits:
             self._first = version
         if index > self._latest[0]:
             must(version not in self._outvoted, f"stale settings have brought back the users {version}")
-            # The leader may have counted one voter less. An older version replaces the first users if only the
-            # first leader had the edit so far, which does not make that edit stale.
-            if self._latest[0] and self._latest[1] < version and voters > 2:
+            # If only the first leader had an edit so far, an older version replaces it, but it is not stale.
+            was_early = self._latest[1] == self._first and version < self._first
+            # The leader may have counted one voter less.
+            if self._latest[0] and self._latest[1] != version and not was_early and voters > 2:
                 self._outvoted.add(self._latest[1])
             self._latest = index, version
         if version != self._first and not self._cluster.changing:
