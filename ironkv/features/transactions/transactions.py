@@ -13,7 +13,7 @@ design/requests.md explains why WATCH misses no change.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
@@ -342,7 +342,7 @@ class Transactions(Feature):
         is_script = queue.has_script
         if client.in_session:
             is_script |= not item.parts or any(isinstance(part, Unlogged) for part in item.parts)
-        cost = _exceeded_limit(item.parts) or (None if is_script else self._estimate(item, queue, index))
+        cost = exceeded_limit(item.parts) or (None if is_script else self._estimate(item, queue, index))
         if isinstance(cost, ReplyError):
             self._abort(client, cost)
             return
@@ -562,7 +562,7 @@ def _objection_of_gates(client: Client, queue: TransactionQueue) -> tuple[Gate, 
     return None
 
 
-def _exceeded_limit(parts: list[Part]) -> LimitExceeded | None:
+def exceeded_limit(parts: Iterable[Part]) -> LimitExceeded | None:
     """Return the error of a write whose arguments exceed a limit. The other writes must then not run."""
     for part in parts:
         if type(part) is Refusal and isinstance(part.error, LimitExceeded):

@@ -456,3 +456,19 @@ def test_no_write_runs_if_the_check_of_another_fails_unexpectedly(leader, monkey
     *_, reply = leader.client().ask("MULTI", "SET a 1", "EXPIRE a 10", "EXEC")
     assert str(reply).startswith("-EXECABORT")
     assert value(leader, b"a") is None
+
+
+def test_a_follower_forwards_no_transaction_whose_check_fails_unexpectedly(make, monkeypatch):
+    def verify(command, args, keyspace):
+        if command.name == "ACL|SETUSER":
+            raise MemoryError
+
+    cluster = make(on_follower_write="forward").boot()
+    leader = cluster.elect()
+    cluster.advance(500)
+    monkeypatch.setattr(Command, "verify", verify)
+    client = cluster.followers()[0].client()
+    *_, reply = client.ask("MULTI", "SET a 1", "ACL SETUSER bob off", "EXEC")
+    assert str(reply).startswith("-EXECABORT")
+    assert client.ask("SET b 1") == [b"OK"]
+    assert value(leader, b"a") is None
