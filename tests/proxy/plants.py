@@ -730,6 +730,13 @@ PLANTS = (
         ("tests/proxy/test_fail_fast.py",),
     ),
     Plant(
+        "outage: the fail-fast port sends an error to a new client that has sent nothing",
+        "proxy/client/dispatcher.py",
+        "if self._socket.fails_fast and not self._socket.has_input:",
+        "if False:",
+        ("tests/proxy/test_fail_fast.py",),
+    ),
+    Plant(
         "outage: the proxy refuses the new connection of a worker",
         "proxy/client/dispatcher.py",
         "if not self._client.id and not self._proxy.has_found_cluster:",

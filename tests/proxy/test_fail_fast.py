@@ -10,7 +10,7 @@ from ironkv.admin.client.connection import encode
 from ironkv.request_rules.outage import FAILOVER_S, READ_S
 from tests.node.virtual import Maker
 from tests.proxy.test_outages import SCRIPT, Outage
-from tests.proxy.virtual import FAIL_FAST_PORT
+from tests.proxy.virtual import FAIL_FAST_PORT, VirtualProxy
 
 pytestmark = pytest.mark.extended
 
@@ -146,6 +146,27 @@ def test_a_refused_select_closes_the_connection(make_cluster: Maker) -> None:
     assert site.is_closed
     site.recover()
     assert site.read("GET k") == b"v"
+
+
+def test_a_new_connection_stays_open_at_a_proxy_that_no_node_has_answered(make_cluster: Maker) -> None:
+    site = Site(make_cluster, "none")
+    for name in site.cluster.names:
+        site.kill(name)
+    proxy = VirtualProxy(site.cluster, failover_timeout_s=10)
+    site.cluster.advance(12_000)
+    site.client = proxy.client(port=FAIL_FAST_PORT)
+    assert site.codes("INCR n", ms=12_000) == [DOWN]
+    assert site.codes("INCR n", ms=12_000) == [DOWN]
+    assert not site.is_closed
+
+
+def test_a_new_connection_gets_the_error_of_a_timeout_only_as_a_reply(make_cluster: Maker) -> None:
+    site = Site(make_cluster, "none")
+    assert site.proxy is not None
+    site.proxy.connect_error = OSError("no local port is free")
+    site.client = site.connect()
+    assert site.codes(ms=12_000) == []
+    assert site.codes("INCR n", ms=12_000) == ["-LOADING"]
 
 
 def test_a_large_request_before_any_login_gets_the_cause(make_cluster: Maker) -> None:
