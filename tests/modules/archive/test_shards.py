@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import shutil
 import time
+from argparse import Namespace
 from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
 
 from ironkv.admin.client.connection import info
-from ironkv.modules.archive.cli import backup
+from ironkv.modules.archive.cli import backup, restore_shards
 from ironkv.modules.migration.cli import import_target
 from ironkv.state.rdb import file
 from ironkv.state.slots import slot_of
@@ -179,3 +180,18 @@ def recover_second_shard(cluster: ShardedCluster, tmp_path: Path) -> None:
     assert ironkv("recover", tmp_path / "lost", "--into", node.data_dir, "-y", "--json", *rejoin).json
     node.start()
     cluster.wait_until_settled()
+
+
+def test_a_folder_of_backups_may_be_a_mount_point(tmp_path, monkeypatch):
+    """Only root can look into lost+found, and the tests may run as root."""
+    stat = Path.stat
+
+    def stat_without_root(path, **options):
+        if path.parent.name == "lost+found":
+            raise PermissionError(path)
+        return stat(path, **options)
+
+    (tmp_path / "lost+found").mkdir()
+    (tmp_path / "shard1.backup").touch()
+    monkeypatch.setattr(Path, "stat", stat_without_root)
+    assert restore_shards.is_wanted(Namespace(file=tmp_path, into={}))
