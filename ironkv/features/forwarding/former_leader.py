@@ -25,6 +25,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TypeAlias
 
+from ironkv.errors import ReplyError
 from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.forwarding.forwarded_client import RequestGroup
 from ironkv.features.forwarding.forwarder import Forwarder
@@ -42,8 +43,10 @@ from ironkv.server.writes import FutureReceiver
 from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.machine.items import BatchItem, Deferred, Item, Transaction
 
-TransactionMaker: TypeAlias = Callable[[Client, list[tuple[Command, Args]]], ForwardedTransaction]
-"""(client, queued commands) -> the transaction as it is forwarded."""
+TransactionMaker: TypeAlias = Callable[
+    [Client, list[tuple[Command, Args]]], ForwardedTransaction | ReplyError
+]
+"""(client, queued commands) -> the transaction as it is forwarded, or the error that aborts it."""
 
 
 class OwedByFormerLeader(Gate):
@@ -230,14 +233,15 @@ class FormerLeader:
                 finished = partial(self._finished, taken, len(requests))
                 members: list[ForwardedRequest] = [ForwardedCommand(find(args), args) for args in requests]
                 return RequestGroup(members, database, finished)
-            if source is not None and source.queued is not None:
-                finished = partial(self._finished, taken, 1)
-                return RequestGroup([self._transaction_of(client, source.queued)], database, finished)
             assert isinstance(item, Item)
             if source is None:  # a reply that has only waited for its turn
                 client.answer(item.reply(None))
-            else:  # a transaction whose watch was lost with this node's term
+            elif source.queued is None:  # a transaction whose watch was lost with this node's term
                 client.answer(NULL_ARRAY)
+            elif isinstance(transaction := self._transaction_of(client, source.queued), ReplyError):
+                client.answer(transaction)
+            else:
+                return RequestGroup([transaction], database, partial(self._finished, taken, 1))
             client.pending -= 1
         return None
 

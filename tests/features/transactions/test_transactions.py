@@ -458,17 +458,35 @@ def test_no_write_runs_if_the_check_of_another_fails_unexpectedly(leader, monkey
     assert value(leader, b"a") is None
 
 
-def test_a_follower_forwards_no_transaction_whose_check_fails_unexpectedly(make, monkeypatch):
-    def verify(command, args, keyspace):
-        if command.name == "ACL|SETUSER":
-            raise MemoryError
+def verify_without_memory(command, args, keyspace):
+    if command.name == "ACL|SETUSER":
+        raise MemoryError
 
+
+def test_a_follower_forwards_no_transaction_whose_check_fails_unexpectedly(make, monkeypatch):
     cluster = make(on_follower_write="forward").boot()
     leader = cluster.elect()
     cluster.advance(500)
-    monkeypatch.setattr(Command, "verify", verify)
+    monkeypatch.setattr(Command, "verify", verify_without_memory)
     client = cluster.followers()[0].client()
     *_, reply = client.ask("MULTI", "SET a 1", "ACL SETUSER bob off", "EXEC")
     assert str(reply).startswith("-EXECABORT")
     assert client.ask("SET b 1") == [b"OK"]
     assert value(leader, b"a") is None
+
+
+def test_a_former_leader_forwards_no_transaction_whose_check_fails_unexpectedly(make, monkeypatch):
+    cluster = make(on_follower_write="forward").boot()
+    former = cluster.elect()
+    cluster.advance(500)
+    client = former.client()
+    cluster.isolate(former.id)
+    client.send("MULTI", "SET a 1", "ACL SETUSER bob off", "EXEC", "SET b 1")
+    cluster.advance(2_000)
+    monkeypatch.setattr(Command, "verify", verify_without_memory)
+    cluster.heal()
+    cluster.advance(1_000)
+    *_, reply, later = client.take()
+    assert str(reply).startswith("-EXECABORT")
+    assert later == b"OK"
+    assert value(cluster.leader(), b"a") is None
