@@ -732,8 +732,15 @@ PLANTS = (
     Plant(
         "outage: the fail-fast port sends an error to a new client that has sent nothing",
         "proxy/client/dispatcher.py",
-        "if self._socket.fails_fast and not self._socket.has_input:",
-        "if False:",
+        "if self._socket.fails_fast and not self._socket.has_input and",
+        "if False and",
+        ("tests/proxy/test_fail_fast.py",),
+    ),
+    Plant(
+        "outage: the fail-fast port takes a new client with a request in its parser for idle",
+        "proxy/client/dispatcher.py",
+        " and self._socket.parser.idle:",
+        ":",
         ("tests/proxy/test_fail_fast.py",),
     ),
     Plant(

@@ -169,6 +169,17 @@ def test_a_new_connection_gets_the_error_of_a_timeout_only_as_a_reply(make_clust
     assert site.codes("INCR n", ms=12_000) == ["-LOADING"]
 
 
+def test_no_request_of_a_new_connection_waits_for_ever_after_an_outage(make_cluster: Maker) -> None:
+    """Before a login, requests are parsed one by one, so the second one waits in the parser."""
+    site = Site(make_cluster, "hanging disks")
+    assert site.proxy is not None
+    site.fail()
+    site.proxy.connect_error = OSError("no local port is free")
+    site.client = site.connect()
+    replies = site.codes("SUBSCRIBE a", "SUBSCRIBE b", ms=500) + site.recover() + site.codes(ms=25_000)
+    assert replies == [DOWN, "-LOADING"]
+
+
 def test_a_large_request_before_any_login_gets_the_cause(make_cluster: Maker) -> None:
     site = Site(make_cluster, "no majority")
     site.fail()
