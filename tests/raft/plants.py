@@ -312,7 +312,14 @@ PLANTS = (
         "a node that joined a cluster founds another",
         "raft/configuration.py",
         "return not (self.index or self.current.addresses or self.cluster_exists)",
-        "return not self.index",
+        "return not (self.index or self.cluster_exists)",
+        ("stories",),
+    ),
+    Plant(
+        "a node that has heard of a cluster founds another",
+        "raft/configuration.py",
+        "return not (self.index or self.current.addresses or self.cluster_exists)",
+        "return not (self.index or self.current.addresses)",
         ("stories",),
     ),
     Plant(

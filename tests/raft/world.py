@@ -84,14 +84,14 @@ class Node:
         )
         self.core.found(float("inf"))  # the rules for empty nodes must hold even if each is told to found
 
-    def wipe(self, *, joins: bool) -> None:
+    def wipe(self, joined: Configuration | None) -> None:
         self.disk = Disk()
         self.disk.hard = HardState(recovering=True)
         self.config = replace(self.config, incarnation=self.config.incarnation + 1)
         self.snapshot = (0, 0)
         self.wiped = True
         cluster_id = self.members.cluster_id  # the log of a scenario does not contain it
-        self.members = JOINED if joins else Configuration(self.config.voters, cluster_id=cluster_id)
+        self.members = joined or Configuration(self.config.voters, cluster_id=cluster_id)
 
 
 class World:
@@ -214,10 +214,16 @@ class World:
     def do_wipe(self, number: str, *options: str) -> None:
         """wipe 1 [joins]: crash a node and delete its directory. Messages in flight to it are lost.
 
-        `start` then runs it with its old settings or, with `joins`, as a node that joins the cluster.
+        `start` then runs it with its old settings or, with `joins`, as a node that joins the cluster,
+        and that has learned the voters from the leader.
         """
         self.do_crash(number)
-        self.node(number).wipe(joins="joins" in options)
+        joined = None
+        if "joins" in options:
+            cores = [node.core for node in self.nodes.values() if node.core is not None]
+            [leader] = [core for core in cores if core.role is Role.LEADER]
+            joined = replace(JOINED, voters=leader.configuration.voters)
+        self.node(number).wipe(joined)
         self.network = [m for m in self.network if m.to != f"n{number}"]
 
     def do_incarnation(self, number: str, peer: str) -> None:
@@ -229,6 +235,10 @@ class World:
         gone = f"n{peer}"
         self.network = [m for m in self.network if (m.sender, m.to) != (gone, name)]
         self.core(number).peer_met(gone, self.node(peer).config.incarnation, self.now)
+
+    def do_hear(self, number: str) -> None:
+        """hear 2: tell node 2 that a peer belongs to an existing cluster."""
+        self.core(number).cluster_exists(self.now)
 
     def do_elect(self, number: str) -> None:
         """elect 1: wait until the election timeout of node 1 ends, and settle."""
