@@ -688,13 +688,6 @@ PLANTS = (
         OUTAGES,
     ),
     Plant(
-        "outage: a leader that cannot commit logs the writes of its own clients",
-        "features/outages.py",
-        "_hold_writes(group.leading and self._watch.writes_wait_for_commit)",
-        "_hold_writes(False)",
-        HELD_WRITES,
-    ),
-    Plant(
         "outage: the followers do not learn that the leader cannot commit",
         "replication/leadership/leader_watch.py",
         "if self.writes_wait_for_commit or writes_have_waited:",

@@ -20,6 +20,13 @@ PLANTS = [
         SUITES,
     ),
     Plant(
+        "outage rule: a leader that cannot commit logs the writes of its own clients",
+        "features/outages.py",
+        "_hold_writes(group.leading and self._watch.writes_wait_for_commit)",
+        "_hold_writes(False)",
+        SUITES,
+    ),
+    Plant(
         "outage rule: the batches behind a long script are logged before it is applied",
         "features/outages.py",
         "        self.group.proposals.hold(is_held)\n",
