@@ -43,7 +43,7 @@ def build(archive: Path) -> None:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
     environment = image_environment() | {
         "PATH": "/opt/ironkv/bin:/bin", "PYTHONPATH": f"/{PACKAGES}",
-        "LD_LIBRARY_PATH": f"{sys.base_prefix}/lib",
+        "LD_LIBRARY_PATH": str(Path(sys.base_prefix, "lib").resolve()),
     }  # fmt: skip
     entrypoints = {f"{REPOSITORY}:{CHART_VERSION}": ["ironkv-server"], SANDBOX: ["sleep", "infinity"]}
     with tarfile.open(archive, "w") as tar:
@@ -70,7 +70,7 @@ def _write_layer(layer: Path) -> None:
     files |= {f"{PACKAGES}/{path.relative_to(ROOT)}": path for path in (ROOT / "ironkv").rglob("*")}
     files |= _installed(project["dependencies"] + project["optional-dependencies"].get("archive", []), set())
     files[AUTHORITIES] = Path("/", AUTHORITIES)
-    library = Path(sysconfig.get_path("stdlib"))
+    library = Path(sysconfig.get_path("stdlib")).resolve()  # Python looks beside its real executable
     for part in library.iterdir():
         if part.name not in ("test", "site-packages") and not part.name.startswith("config-"):
             files |= {str(path)[1:]: path for path in (part, *part.rglob("*"))}
