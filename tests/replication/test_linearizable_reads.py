@@ -130,19 +130,20 @@ def test_reads_on_all_nodes_see_acknowledged_writes(make_cluster: Maker, reads: 
             assert node.client().ask("GET a") == [b"%d" % n]
 
 
-def test_read_index_round_does_not_answer_later_reads(make_cluster: Maker) -> None:
+@pytest.mark.parametrize("read", ["GET a", "GETRANGE a 0 -1"], ids=["shortcut", "ordinary"])
+def test_read_index_round_does_not_answer_later_reads(make_cluster: Maker, read: str) -> None:
     """The leader's reply for the first read is in flight while another write is acknowledged."""
     cluster = make_cluster().boot()
     leader = cluster.elect("node1")
     assert leader.client().ask("SET a old") == [b"OK"]
     cluster.advance(200)
     cluster.cut.add(("node1", "node2"))
-    reader = cluster.nodes["node2"].client().send("GET a")
+    reader = cluster.nodes["node2"].client().send(read)
     cluster.settle()
     write = leader.client().send("SET a new")
     cluster.settle()
     assert write.take() == [b"OK"]
-    reader.send("GET a")
+    reader.send(read)
     cluster.turn()
     while not reader.transport.sent:
         assert cluster.deliver("node1", "node2", 1), "the leader's word is there"
