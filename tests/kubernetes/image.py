@@ -19,6 +19,7 @@ import tarfile
 import tomllib
 from collections.abc import Iterable, Iterator
 from importlib import metadata
+from os.path import normpath
 from pathlib import Path
 from typing import Final
 
@@ -43,7 +44,7 @@ def build(archive: Path) -> None:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
     environment = image_environment() | {
         "PATH": "/opt/ironkv/bin:/bin", "PYTHONPATH": f"/{PACKAGES}",
-        "LD_LIBRARY_PATH": str(Path(sys.base_prefix, "lib").resolve()),
+        "LD_LIBRARY_PATH": str(Path(sys.base_prefix, "lib").resolve()), "SSL_CERT_FILE": f"/{AUTHORITIES}",
     }  # fmt: skip
     entrypoints = {f"{REPOSITORY}:{CHART_VERSION}": ["ironkv-server"], SANDBOX: ["sleep", "infinity"]}
     with tarfile.open(archive, "w") as tar:
@@ -77,7 +78,7 @@ def _write_layer(layer: Path) -> None:
     files[str(python)[1:]] = python
     binaries = [path for name, path in files.items() if ".so" in path.name or "bin/" in name]
     listed = subprocess.run(["ldd", *binaries], capture_output=True, text=True, check=False).stdout
-    files |= {path[1:]: Path(path) for path in re.findall(r"\s(/(?:usr/)?lib\S+) \(0x", listed)}
+    files |= {normpath(path)[1:]: Path(path) for path in re.findall(r"\s(/\S+) \(0x", listed)}
     with tarfile.open(layer, "w", dereference=True) as tar:
         for name, path in sorted(files.items()):
             if path.is_file():
