@@ -1,7 +1,5 @@
 """Command line of `tools/bench`."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import signal

@@ -3,8 +3,6 @@
 The cluster has the default Raft timeouts, and every core runs another program at the same time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """CPU time that a change feed costs a leader: `python -m bench.change_feeds`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from statistics import median
 from typing import Final

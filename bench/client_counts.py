@@ -8,8 +8,6 @@ On a shared machine, the CPU time of one and the same request can triple within 
 crowds has its own server, and both servers are measured in turns, only milliseconds apart.
 """
 
-from __future__ import annotations
-
 import selectors
 import socket
 import struct

@@ -4,8 +4,6 @@ Each request of `bench/commands.txt` is measured on small and on large values, f
 pipeline. A request *grows* if the large values multiply its time, while they hardly change that of Redis.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Connections: thousands of clients that stay connected and send commands at the same time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import resource

@@ -4,8 +4,6 @@ The CPU time is the sum over all processes and threads of a server. On a busy ma
 than the rate.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import socket

@@ -8,8 +8,6 @@ write-ahead log, which grows and is dropped in turns, and the free pages of the 
 get MEMORY PURGE first.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable

@@ -1,16 +1,14 @@
 """Driver: sends prepared requests over several connections, for loads that redis-benchmark cannot make."""
 
-from __future__ import annotations
-
 import selectors
 import socket
 import time
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple, Self, TypeAlias
+from typing import Final, NamedTuple, Self
 
 import hiredis
 
-Request: TypeAlias = Sequence[object]
+type Request = Sequence[object]
 TIMEOUT_S: Final = 120
 _MORE: Final = object()
 

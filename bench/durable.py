@@ -4,8 +4,6 @@ That is a primary with two replicas, all with `appendfsync always`, and `WAITAOF
 client then knows that two of three servers have the write on disk. It sends both requests at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Failover: pause in writes when the leader is killed, stopped, or hands over its leadership."""
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

@@ -1,7 +1,5 @@
 """Cost of features such as ACL and TLS: runs redis-benchmark with and without them, in turns."""
 
-from __future__ import annotations
-
 import contextlib
 import statistics
 import subprocess

@@ -8,8 +8,6 @@ majority. There are no elections, checks, deadlines, users or metrics. So the co
 is the cost of its features.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Goals: values that we would like to reach. They are reported, and never fail a run."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

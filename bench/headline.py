@@ -8,8 +8,6 @@ One more row compares SET with the Redis that makes the same promise as IronKV (
 written in Python, because redis-benchmark cannot send WAITAOF after each write.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess
@@ -17,7 +15,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import Final, TypeAlias
+from typing import Final
 from urllib.parse import urlsplit
 
 from bench import durable
@@ -38,7 +36,7 @@ REQUESTS_PER_JOB: Final = 20
 """Ratio of the number of requests in a round to the number of jobs, so that both take similar times."""
 NODE_MODULES: Final = ROOT / "tests/clients/node/node_modules"
 
-Load: TypeAlias = Callable[[int, int], float]
+type Load = Callable[[int, int], float]
 """Gets a port and a number of requests, and returns the throughput."""
 
 

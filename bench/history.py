@@ -1,7 +1,5 @@
 """The package as it was at an earlier commit, for comparisons and for tests of upgrades."""
 
-from __future__ import annotations
-
 import io
 import subprocess
 import zipfile

@@ -4,8 +4,6 @@ The libraries connect directly to the leader. Apart from the load of `headline`,
 tests/applications, so this section needs the packages of the tests.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
@@ -13,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import Final, TypeAlias
+from typing import Final
 
 from bench import headline
 from bench.cost import Server, ironkv
@@ -31,9 +29,9 @@ BUSY_WORKERS: Final = 16
 BUSY_CELERY: Final = f"Celery, {BUSY_WORKERS} workers and producers"
 """The only load with the settings of docs/job-queues.md."""
 
-Round: TypeAlias = Callable[[], int]
+type Round = Callable[[], int]
 """Runs some jobs, and returns their number."""
-Queue: TypeAlias = Callable[[int], AbstractContextManager[Round]]
+type Queue = Callable[[int], AbstractContextManager[Round]]
 """Gets the port of a server, and starts a library's producer and workers."""
 
 

@@ -8,8 +8,6 @@ So the load is a replay of the requests that MONITOR shows for Celery 5.7, with 
 docs/job-queues.md and a task that does nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable
@@ -17,7 +15,7 @@ from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import fmean, median
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from uuid import uuid4
 
 import hiredis
@@ -76,7 +74,7 @@ class RateStep:
         return fmean(self.ironkv.jobs_per_s) >= SUSTAINED_SHARE * self.offered
 
 
-Curves: TypeAlias = dict[str, list[RateStep]]
+type Curves = dict[str, list[RateStep]]
 """Steps by the keys of `OFFERED`. Only the last step of a curve may be above the sustained rate."""
 
 

@@ -5,8 +5,6 @@ fourth node permanently takes its share of the CPU. That is not a cost of joinin
 leaves some capacity free.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """JSON on one node: commands beside those for strings, the cost by the size of a document, and memory."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Iterator

@@ -6,8 +6,6 @@ small write to the same keys comes first. It outdates what a value may have cach
 makes the request meet a fork of the value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import chain, count

@@ -5,8 +5,6 @@
 A line `begin` on stdin starts a measurement. A line `end` finishes it and prints one line of JSON on stdout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Load generators, and the throughput that a server reaches under them."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """Description of the machine that runs the benchmarks."""
 
-from __future__ import annotations
-
 import os
 import platform
 import statistics

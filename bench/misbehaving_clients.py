@@ -5,8 +5,6 @@ low priority, as if on another machine. So the benchmark measures the node, not 
 CPUs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

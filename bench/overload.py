@@ -1,7 +1,5 @@
 """Overload: misbehaving clients, idle connections, and the cost of metrics, ACL, rate limits and TLS."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import statistics

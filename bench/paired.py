@@ -9,8 +9,6 @@ The test is the one-sided paired t-test on the logarithms of the costs, with the
 number of figures. It is valid only if the number of pairs is fixed before the first result is known.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from functools import cache

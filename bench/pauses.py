@@ -6,8 +6,6 @@ sent on schedule, and their latency counts from the scheduled moment. So a pause
 it delays.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

@@ -1,7 +1,5 @@
 """The chart of latency over time in the documentation, as plain SVG."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from html import escape
 from math import log10

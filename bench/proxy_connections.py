@@ -3,8 +3,6 @@
 The clients never use TLS. The proxy connects to the nodes once without TLS, and once with it.
 """
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor

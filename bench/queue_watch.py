@@ -3,8 +3,6 @@
 The node counts the CPU time of that work itself. The log also has that of the whole process.
 """
 
-from __future__ import annotations
-
 import json
 import time
 import uuid

@@ -5,13 +5,11 @@ One cluster has `raft.reads = "read_index"`, which is the default on a virtual m
 the median of the ratios within a round. The CPU time is the sum of the three nodes and the proxy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from bench.cost import Server, run_measured
@@ -47,7 +45,7 @@ class Sample(NamedTuple):
     """CPU time of all server processes for a request."""
 
 
-Results: TypeAlias = dict[str, dict[str, list[Sample]]]
+type Results = dict[str, dict[str, list[Sample]]]
 """The sample of each round, by the name of the load and by the read mode."""
 
 

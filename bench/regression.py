@@ -5,8 +5,6 @@ versions run the same rounds, in turns of some milliseconds, so that both meet t
 That is repeated with a fixed number of pairs of new processes, and `bench.paired` judges the ratios.
 """
 
-from __future__ import annotations
-
 import compileall
 import contextlib
 import os
@@ -17,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 from statistics import geometric_mean
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from bench import data_sets, history, paired, workloads
 from bench.cost import Server
@@ -28,9 +26,9 @@ from ironkv import testing
 from ironkv.admin.client.connection import Argument, Client, ErrorReply, info
 from ironkv.testing import Cluster, Node, wait_for
 
-Costs: TypeAlias = Mapping[str, float]
+type Costs = Mapping[str, float]
 """Results of one round by the name of the figure. Less is better, and the unit does not matter."""
-Rounds: TypeAlias = Generator[Costs]
+type Rounds = Generator[Costs]
 """The rounds of one version. Each step of the generator runs one round."""
 
 PAIRS: Final = 8

@@ -1,7 +1,5 @@
 """Report: measured values, goals and the verdict, as tables for people and JSON for programs."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

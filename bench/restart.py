@@ -1,7 +1,5 @@
 """Restart: time until a node with a long log has applied all of it."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Callable

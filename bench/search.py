@@ -5,8 +5,6 @@ yardstick that is measured in the same run. For vectors, the yardstick is numpy.
 redis-server without a search module, in which scripts keep the same index in sets.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

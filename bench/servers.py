@@ -1,7 +1,5 @@
 """Compared servers: starts redis-server, and fills a server with the keys of redis-benchmark."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import subprocess

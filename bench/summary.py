@@ -4,8 +4,6 @@ Each block stands between the comments `<!-- measured: NAME -->` and `<!-- end -
 has rows from several sections, so each row is found by its label.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterable, Sequence

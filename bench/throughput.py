@@ -1,7 +1,5 @@
 """Throughput: runs redis-benchmark, and reads its results."""
 
-from __future__ import annotations
-
 import csv
 import subprocess
 from collections.abc import Sequence

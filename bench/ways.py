@@ -6,15 +6,13 @@ is compared with a replicated Redis that makes the same promise as IronKV (`dura
 `WAITAOF 1 1 0` after each chunk that writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 from statistics import geometric_mean, median
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 import ironkv.state.commands.registry  # noqa: F401  (fills the table)
@@ -87,7 +85,7 @@ class Costs:
         return [sample.per_second / its for sample, its in pairs]
 
 
-Results: TypeAlias = dict[str, dict[str, Costs]]
+type Results = dict[str, dict[str, Costs]]
 """Costs by application and style."""
 
 

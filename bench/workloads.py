@@ -5,8 +5,6 @@ to the leader itself. The result is the leader's CPU time for an operation, as a
 Unlike throughput, this ratio hardly depends on the load generator.
 """
 
-from __future__ import annotations
-
 import hashlib
 import socket
 from collections.abc import Callable, Iterator
@@ -15,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 from statistics import geometric_mean, median
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from bench.cost import Server, ironkv
 from bench.driver import Chunk, Driver, Request, chunk_of
@@ -23,7 +21,7 @@ from bench.goals import Goal
 from bench.servers import FSYNC_ALWAYS, redis
 from ironkv.admin.client.connection import Client
 
-Operation: TypeAlias = Callable[[Random], list[Request]]
+type Operation = Callable[[Random], list[Request]]
 """Returns the requests of one operation of an application."""
 
 KEYS: Final = 20_000
@@ -169,7 +167,7 @@ class Times:
         return [own / other for own, other in zip(self.leader, self.redis, strict=True)]
 
 
-Results: TypeAlias = dict[str, dict[str, Times]]
+type Results = dict[str, dict[str, Times]]
 """Times by workload and style."""
 
 

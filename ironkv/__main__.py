@@ -4,8 +4,6 @@
 unavailable, so simply restarting the node may help. Any other failure needs an operator.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import faulthandler

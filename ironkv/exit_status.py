@@ -1,7 +1,5 @@
 """Exit statuses of all programs. The same cause has the same status everywhere, as in sysexits.h."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

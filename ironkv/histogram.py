@@ -1,7 +1,5 @@
 """Histogram: counts values by size, with four buckets per doubling."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final

@@ -18,16 +18,12 @@ A *reader* is the function that calls a read command's handler and catches the e
 the decorator `runs_reads`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from types import CodeType, FrameType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ironkv.modules.registry import MODULES
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 _MODULES: Final = {
     "ironkv.state.commands": True,
@@ -51,7 +47,7 @@ _marked: Final[set[CodeType]] = set()
 _readers: Final[set[CodeType]] = set()
 
 
-def interruptible(function: F) -> F:
+def interruptible[F: Callable[..., Any]](function: F) -> F:
     """Decorate a function that may safely be aborted at any point, because it changes no shared data.
 
     This also covers the function's comprehensions and inner functions, but not other functions that it calls.
@@ -64,7 +60,7 @@ def interruptible(function: F) -> F:
     return function
 
 
-def runs_reads(function: F) -> F:
+def runs_reads[F: Callable[..., Any]](function: F) -> F:
     """Decorate a function as a reader: one that calls the handlers of reads, and catches their abort.
 
     The function must be prepared for the exception wherever it directly calls interruptible code. The

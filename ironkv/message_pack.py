@@ -11,10 +11,8 @@ directly, including those for JSON: in version 0.23, they crash with a segmentat
 `encode_into` is safe.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 import msgpack
 import msgspec
@@ -30,11 +28,10 @@ FIRST_BYTES: Final = 256
 """Size of a new buffer for `pack_into`. A small value then fits without a further allocation."""
 unpack_trusted: Final = msgspec.msgpack.decode
 """Decodes what this process has encoded."""
-Packed: TypeAlias = msgspec.Raw
+Packed = msgspec.Raw
 """An encoded value, which `pack_fast` embeds as it is."""
 Mismatch: Final = msgspec.MsgspecError
 
-T = TypeVar("T")
 
 BUFFER_KEPT: Final = 4 << 20
 
@@ -46,7 +43,7 @@ def pack_fast(whole: object) -> bytes:
     return bytes(buffer)
 
 
-def unpacker_of(kind: type[T]) -> Callable[[bytes | memoryview], T]:
+def unpacker_of[T](kind: type[T]) -> Callable[[bytes | memoryview], T]:
     """Return a function that decodes a value of this type. It raises ValueError or Mismatch."""
     return msgspec.msgpack.Decoder(kind).decode
 

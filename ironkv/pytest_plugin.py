@@ -5,8 +5,6 @@ projects. To keep that cheap, this module is not part of the package `ironkv.tes
 package when a test uses one of the fixtures.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

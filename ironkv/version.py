@@ -5,8 +5,6 @@ In a Git checkout, the commit is read from `.git`. Any other copy of the code ha
 package is built (see setup.py).
 """
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from pathlib import Path

@@ -5,8 +5,6 @@ become children of the runner (PR_SET_CHILD_SUBREAPER), which kills them before 
 this.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import json

@@ -1,7 +1,5 @@
 """Shared pytest hooks: profiles, tiers, time limits, distribution over workers, cleanup, and the summary."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

@@ -8,8 +8,6 @@ Each test process has `SERVERS` fork servers. Strings hash differently in each, 
 iterate over sets in the same order. When the test process exits, a fork server kills its nodes and exits.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """The ways in which a campaign removes a leader. The graceful ones may cause no more errors than a kill."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.admin.client.connection import ErrorReply, mapped

@@ -3,8 +3,6 @@
 It needs only IronKV's own dependencies: `python -m tests.platform_check`.
 """
 
-from __future__ import annotations
-
 import platform
 
 from ironkv.testing import Cluster

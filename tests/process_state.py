@@ -3,8 +3,6 @@
 `test_isolation.py` fails if the package gets further state of this kind.
 """
 
-from __future__ import annotations
-
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.commands.table import every
 from ironkv.state.tables import encoding_limits

@@ -5,13 +5,8 @@ the profile of `tools/test`, has smaller numbers, so that each change gets its a
 `quick` has the fewest.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 PROFILE = os.environ.get("HYPOTHESIS_PROFILE") or ("ci" if os.environ.get("CI") else "full")
 
@@ -21,13 +16,13 @@ def scaled(usual: int, *, in_ci: int) -> int:
     return usual if PROFILE == "full" else min(usual, in_ci)
 
 
-def chosen(usual: Sequence[T], *, in_ci: Sequence[T]) -> Sequence[T]:
+def chosen[T](usual: Sequence[T], *, in_ci: Sequence[T]) -> Sequence[T]:
     """Return the cases for this profile: all of them, or a few that stand for the others."""
     assert all(case in usual for case in in_ci)
     return usual if PROFILE == "full" else in_ci
 
 
-def in_turn(usual: Sequence[T], turn: int, *, parts_in_ci: int) -> Sequence[T]:
+def in_turn[T](usual: Sequence[T], turn: int, *, parts_in_ci: int) -> Sequence[T]:
     """Return all cases, or in CI a part that changes with `turn`.
 
     This thins out a grid. If each row of the grid has its own `turn`, every row and every case still runs.

@@ -9,8 +9,6 @@ taken for granted.
 them.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import re
@@ -18,11 +16,9 @@ import subprocess
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final, Generic, NamedTuple, NoReturn, TypeVar
+from typing import Final, NamedTuple, NoReturn
 
 import pytest
-
-T = TypeVar("T")
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 BUILD: Final = ROOT / "build"
@@ -33,7 +29,7 @@ APT: Final = "Debian: apt install {}"
 CONDA: Final = "micromamba create -y -p build/{} -c conda-forge {}"
 
 
-class Requirement(ABC, Generic[T]):
+class Requirement[T](ABC):
     """Something that tests need from the machine."""
 
     def __init__(self, title: str, executables: tuple[str, ...], how_to_install: str) -> None:

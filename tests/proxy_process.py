@@ -1,7 +1,5 @@
 """`ironkv proxy` as a process, for the campaigns."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

@@ -18,8 +18,6 @@ requests.
 PYTEST_DONT_REWRITE lets `tests/conftest.py` import this module before pytest loads it as a plugin.
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 import hashlib
@@ -31,7 +29,7 @@ import pickle
 import time
 from collections.abc import Callable, Generator
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 import msgpack
 import pytest
@@ -40,8 +38,6 @@ from hypothesis import strategies as st
 
 from tests.profiles import PROFILE
 from tests.state.commands.strategies.common import Later
-
-T = TypeVar("T")
 
 RECORDS = os.environ.get("IRONKV_LIVE_REDIS") == "record"
 LIVE = RECORDS or os.environ.get("IRONKV_LIVE_REDIS") == "1" or PROFILE == "full"
@@ -115,7 +111,7 @@ class Recorder:
     def now_ms(self) -> int:
         return self._answered_ms or _real_ms()
 
-    def exchange(self, request: bytes, perform: Callable[[], T]) -> T:
+    def exchange[T](self, request: bytes, perform: Callable[[], T]) -> T:
         answer = perform()
         now_ms = _real_ms()
         self.exchanges.append([request, answer, now_ms - self._answered_ms])
@@ -157,7 +153,7 @@ class Player:
             return _real_ms()
         return self._answered_ms or self._exchanges[0][2]
 
-    def exchange(self, request: bytes, perform: Callable[[], T]) -> T:
+    def exchange[T](self, request: bytes, perform: Callable[[], T]) -> T:
         if self._used == len(self._exchanges):
             self.fail(f"no answer of Redis is recorded for {request!r}")
         recorded, answer, later_ms = self._exchanges[self._used]
@@ -187,7 +183,7 @@ def _real_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def exchange(request: bytes, perform: Callable[[], T]) -> T:
+def exchange[T](request: bytes, perform: Callable[[], T]) -> T:
     """Return what Redis answers. `perform` talks to a real Redis, and `request` describes what it sends."""
     if _current is None:
         return perform()

@@ -4,8 +4,6 @@ The simulations do that while they run, and `conftest` does it for every keyspac
 of a module creates.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager

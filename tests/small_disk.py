@@ -1,7 +1,5 @@
 """Real file system of a few MB, mounted for a test."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Benchmarks of workloads, data sets and commands: what they cover, and the figures that they publish."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The verdict of the benchmark: its statistic under synthetic noise, the turns, and what fails a run."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

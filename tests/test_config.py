@@ -1,7 +1,5 @@
 """Settings: their precedence, and the message for each invalid one."""
 
-from __future__ import annotations
-
 import itertools
 import tomllib
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The documents agree with the code: generated pages are current, and the files that are named exist."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Encoders and decoders in C raise MemoryError when memory runs out, and do not abort the process."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -10,8 +10,6 @@ night, in a new virtual environment, with the newest releases of these packages.
 Each page must work alone, and also behind the pages before it, whose folder and keys it then finds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Exit statuses, which are the same for the same cause in all programs, and messages about wrong usage."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Rules that keep the machine and earlier tests out of a test."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Data files in the wheel."""
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The examples in the docstrings of the packages that work without the rest of IronKV."""
 
-from __future__ import annotations
-
 import doctest
 from types import ModuleType
 

@@ -1,7 +1,5 @@
 """A missing program skips its tests, and says how to install it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A test must not pass with a recording that is missing or stale."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests import recording

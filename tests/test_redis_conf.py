@@ -1,7 +1,5 @@
 """redis.conf and the flags of redis-server: what they set, what is ignored or refused, and CONFIG REWRITE."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

@@ -1,7 +1,5 @@
 """The package's regular expressions take linear time."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Settings as people type and save them give the values of their clean form, or an error with the cause."""
 
-from __future__ import annotations
-
 import codecs
 import hashlib
 from pathlib import Path

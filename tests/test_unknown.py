@@ -1,7 +1,5 @@
 """Data of a newer version: if this version does not know it, the node stops. It never skips the data."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -1,7 +1,5 @@
 """The commit of the running code is found in each kind of copy. tests/deploy/test_release.py has wheels."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -17,8 +17,6 @@ marks say when a test runs:
     nightly    only with `tools/test --nightly`
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 Each node runs `as_version` of its own level. Outside of that, the process runs the present version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Final

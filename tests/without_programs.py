@@ -7,8 +7,6 @@ The programs really are absent from the PATH, so a test that uses one without `r
 runs without all of them needs none. So the runs without a single program repeat only the files with skips.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

@@ -16,8 +16,6 @@ history for the check of linearizability (`tests.chaos.clients`), values of all 
 throughput (`bench.loads`).
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence

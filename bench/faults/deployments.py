@@ -1,7 +1,5 @@
 """Three servers on three hosts: Redis with a Sentinel beside each server, or IronKV behind its proxy."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The rows and the columns of the benchmark: its faults and setups, and what a trial counts."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import asdict, dataclass, field

@@ -1,7 +1,5 @@
 """Trials: writers append unique values to a list, while one fault hits a new deployment."""
 
-from __future__ import annotations
-
 import itertools
 import signal
 import tempfile

@@ -1,7 +1,5 @@
 """Entry points of `ironkv`, `ironkv-dump` and `ironkv-compact`."""
 
-from __future__ import annotations
-
 import atexit
 import gc
 import io

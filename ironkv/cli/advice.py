@@ -9,8 +9,6 @@ In such a command, a word in capitals, such as FILE, is left as it is. It stands
 operator knows.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import io

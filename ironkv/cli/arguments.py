@@ -1,7 +1,5 @@
 """Parts of the command line that the subcommands share: the parser class, common options, argument types."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import difflib
@@ -12,7 +10,7 @@ import textwrap
 from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NoReturn, TypeAlias
+from typing import TYPE_CHECKING, Final, NoReturn
 
 from ironkv import exit_status
 from ironkv.system.redaction import without_secrets
@@ -21,8 +19,8 @@ from ironkv.version import full_version
 if TYPE_CHECKING:
     from _typeshed import SupportsWrite
 
-Commands: TypeAlias = "argparse._SubParsersAction[CommandLineParser]"
-Run: TypeAlias = Callable[[argparse.Namespace], int]
+type Commands = argparse._SubParsersAction[CommandLineParser]
+type Run = Callable[[argparse.Namespace], int]
 
 STANDARD_STREAM: Final = "-"
 """File name that means standard input or standard output."""

@@ -1,7 +1,5 @@
 """`ironkv completion`: prints a script that completes the subcommands and their options in a shell."""
 
-from __future__ import annotations
-
 import argparse
 
 import shtab

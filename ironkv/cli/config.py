@@ -1,7 +1,5 @@
 """`ironkv config`: shows the settings with which a node would start, and converts a redis.conf to TOML."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

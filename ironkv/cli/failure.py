@@ -1,7 +1,5 @@
 """Errors of the subcommands: each becomes one line on stderr, and an exit status."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import pwd

@@ -1,7 +1,5 @@
 """Files that the subcommands read and write. `None` in place of a path is standard input or output."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -4,8 +4,6 @@ A message names a page by its path in the repository, such as `docs/repair.md#a-
 installs the pages with the same paths below `share/ironkv` (pyproject.toml).
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The table of subcommands, and the parser of the command line."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Collection, Mapping, Sequence
@@ -122,8 +120,8 @@ exit status:
 class _Program(CommandLineParser):
     """Parser of the whole program, whose help lists the subcommands under headings."""
 
-    def format_help(self) -> str:
-        formatter = self.formatter_class(prog=self.prog)
+    def format_help(self, formatter: argparse.HelpFormatter | None = None) -> str:
+        formatter = formatter or self.formatter_class(prog=self.prog)
         formatter.add_text(f"usage: {self.prog} COMMAND [OPTION ...]\n  or:  {self.prog} --help | --version")
         formatter.add_text(self.description)
         for title, group in GROUPS.items():

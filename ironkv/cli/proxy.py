@@ -1,7 +1,5 @@
 """`ironkv proxy`: its options. `ironkv.proxy` does the work."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import logging

@@ -1,7 +1,5 @@
 """`ironkv serve`: the same as the program `ironkv-server`."""
 
-from __future__ import annotations
-
 import argparse
 
 from ironkv.__main__ import serve

@@ -1,7 +1,5 @@
 """Description of a subcommand of `ironkv`. The core and each module list their own subcommands."""
 
-from __future__ import annotations
-
 import importlib
 from enum import StrEnum
 from types import ModuleType

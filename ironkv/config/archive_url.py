@@ -3,8 +3,6 @@
 Nodes and uploaders identify an archive by its URL, so all of them must spell the URL in the same way.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import quote, unquote, urlsplit

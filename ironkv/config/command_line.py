@@ -4,8 +4,6 @@ argparse cannot parse them, because a flag may have several values, and a value 
 `--bind 127.0.0.1 -::1`.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ or if ignoring it would change the node's safety or behaviour. Every setting of 
 directive under its own name, as in `raft.priority 1` or `--http.port 0`.
 """
 
-from __future__ import annotations
-
 import difflib
 import hashlib
 import os

@@ -5,8 +5,6 @@ ignores the names that it does not know. But it refuses a setting under a wrong 
 IRONKV_REQUIREPASS would be open to everybody.
 """
 
-from __future__ import annotations
-
 import difflib
 import json
 import re

@@ -5,8 +5,6 @@ node that is started by hand in the same directory reads the files itself, becau
 reject it without the secret. This module must import only the standard library.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

@@ -3,8 +3,6 @@
 https://redis.io/docs/latest/operate/oss_and_stack/management/config/
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import re

@@ -1,7 +1,5 @@
 """Sizes in bytes, as redis.conf, Kubernetes and IronKV's own messages write them."""
 
-from __future__ import annotations
-
 import re
 from fractions import Fraction
 from typing import Final

@@ -6,8 +6,6 @@
 The allowed values come from the declared type, so a message cannot contradict the check.
 """
 
-from __future__ import annotations
-
 import difflib
 import json
 import re

@@ -13,8 +13,6 @@ A node sends `MOVING` when it loses the leadership, and names the new leader. If
 stops.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import CommandSyntaxError

@@ -4,8 +4,6 @@ Counting every request would be too slow. So on each timer tick, the node sample
 *chunk*, which is the list of requests that one read from a client's socket has delivered.
 """
 
-from __future__ import annotations
-
 import random
 from heapq import nlargest
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """MONITOR: shows clients the requests of all other clients."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import CommandError

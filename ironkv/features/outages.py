@@ -10,8 +10,6 @@ If the commit of that script released the writes, the client's INCR would be log
 the end of the connection.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import NotAvailable

@@ -10,8 +10,6 @@ that it concerns wait. CLIENT PAUSE delays either all requests or only writes. I
 - while a new cluster raises its *feature level*, the number that says which commands all members support.
 """
 
-from __future__ import annotations
-
 from ironkv.errors import CommandError
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.replication.group import Group

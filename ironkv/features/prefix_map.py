@@ -1,14 +1,9 @@
 """Prefix map: finds the values whose key is a prefix of a given name, without visiting the others."""
 
-from __future__ import annotations
-
 from collections import Counter
-from typing import Generic, TypeVar
-
-V = TypeVar("V")
 
 
-class PrefixMap(Generic[V]):
+class PrefixMap[V]:
     """Map from byte prefixes to values, which quickly finds all prefixes that match a name.
 
     A search needs one dictionary lookup for each distinct prefix length. For example, the 5,000 prefixes

@@ -3,8 +3,6 @@
 https://redis.io/docs/latest/commands/wait/
 """
 
-from __future__ import annotations
-
 from asyncio import TimerHandle
 from typing import NamedTuple
 

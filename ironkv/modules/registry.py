@@ -3,8 +3,6 @@
 A *hook* is a field of `Module`, such as `commands` or `tables`. `ironkv.modules.NAMES` lists the modules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from importlib import import_module
 from pkgutil import iter_modules

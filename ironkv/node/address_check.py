@@ -13,8 +13,6 @@ members have moved, the operator confirms that with `ironkv relocate` instead
 (`replication.members.relocation`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -12,8 +12,6 @@ Ten times as often, the handler aborts a read that is using up the free memory, 
 limits while the leader tests it before logging it (`server.dry_runs`).
 """
 
-from __future__ import annotations
-
 from types import FrameType
 from typing import Final
 

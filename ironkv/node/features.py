@@ -5,8 +5,6 @@ it runs, and may reject or delay it. A *wrapper* surrounds the *executor*, which
 command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -10,8 +10,6 @@ leader. If any are left at the end of the shutdown, the node first disconnects t
 discards the requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -9,8 +9,6 @@ The new data directory begins with the members and addresses from the reply. Onc
 configuration in the log takes precedence.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ Loading can take minutes. If the member were silent in that time, `ironkv member
 cluster (`features.cluster.founding`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

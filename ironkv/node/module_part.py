@@ -4,10 +4,8 @@ A module's *part* is the object that holds the module's features in one node. Th
 stops the parts through the base class `ModulePart`, and knows nothing else about the modules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from ironkv.node.features import Features
 from ironkv.server.server import Server
@@ -76,9 +74,6 @@ class ModulePart:
         """Free threads, processes and connections. This also runs after a fatal error or a failed start."""
 
 
-P = TypeVar("P", bound=ModulePart)
-
-
 class ModuleParts:
     """The parts of one node, in the order of the modules."""
 
@@ -87,15 +82,12 @@ class ModuleParts:
         for part_class in classes:
             self.all.append(part_class(server, features, self))
 
-    def get(self, part_class: type[P]) -> P:
+    def get[P: ModulePart](self, part_class: type[P]) -> P:
         """Return the part of this class."""
         return next(part for part in self.all if isinstance(part, part_class))
 
 
-T = TypeVar("T")
-
-
-def merged(order: Sequence[T], places: Sequence[Mapping[T, T]]) -> tuple[T, ...]:
+def merged[T](order: Sequence[T], places: Sequence[Mapping[T, T]]) -> tuple[T, ...]:
     """Insert the modules' items into the core's `order`, and return the result.
 
     The items are gates, which check a request, or wrappers, which surround its execution. `places` has one

@@ -5,8 +5,6 @@ loads the snapshot and replays the journal, which is the Raft log on disk. Only 
 in Raft, so it never reports an incomplete state to its peers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Ports: opens a node's client ports and its cluster port, and reloads their TLS certificates."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import signal

@@ -12,8 +12,6 @@ with its virtual machine, gets only one tick for the whole pause. So a pause doe
 look stuck.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

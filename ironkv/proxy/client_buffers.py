@@ -12,8 +12,6 @@ lose popped jobs, or make its library repeat a pipeline. So the proxy takes thes
     a quarter above it        Ordinary clients are closed, too, beginning with those that do not read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final, Protocol
 

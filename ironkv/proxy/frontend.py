@@ -4,11 +4,8 @@ By default, all requests go to the cluster. An optional module can supply its ow
 (`Module.proxy_options`), for example to send them to a Redis server during a migration.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import TypeAlias
 
 from ironkv.proxy.client.client import MakeSocket, ProxyClient
 from ironkv.proxy.cluster.link import ProxyNetwork
@@ -44,7 +41,7 @@ class Frontend:
         """Stop the frontend's own work, because the proxy is shutting down."""
 
 
-MakeFrontend: TypeAlias = Callable[
+type MakeFrontend = Callable[
     [MakeSocket, ProxyCore, Callable[[ContextSource | None], ProxyNetwork]], Frontend
 ]
 """Returns a working frontend. The last argument makes a network for servers that need other TLS settings."""

@@ -5,8 +5,6 @@ its links have caught up, and the old proxy serves all others until their turn c
 one client, and `program.socket_handover` carries it to the other process.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from typing import Final

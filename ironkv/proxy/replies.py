@@ -4,8 +4,6 @@ Throughout the package, `wire` is one whole reply in its encoded form. `resp.spa
 The proxy decodes only the few replies whose contents it needs, and leaves that to hiredis.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any, Final

@@ -5,8 +5,6 @@ confirmation. With Redis, that is safe in practice. Through the proxy, a subscri
 trips, so the result could be published first, and Celery would wait for it forever.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence

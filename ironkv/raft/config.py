@@ -1,7 +1,5 @@
 """Settings of the Raft core, the hard state it starts from, and the errors it raises."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ironkv.errors import NotAvailable

@@ -12,8 +12,6 @@ reads without asking the followers (reads.py). A *recovering* node has started w
 caught up yet (voters.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from math import inf
 from random import Random

@@ -20,8 +20,6 @@ received the entry may take any time to store it, because its disk would be just
 Stepping down is always safe, so no safety guarantee depends on these rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from math import inf

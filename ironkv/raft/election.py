@@ -16,8 +16,6 @@ therefore goes by the progress of these writes, however long they take:
 A new term thus begins only when a majority has finished writing, and has still elected nobody.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from msgspec.structs import replace

@@ -7,8 +7,6 @@ Invariants
         crash cannot undo an acknowledgement.
 """
 
-from __future__ import annotations
-
 from ironkv.raft.configuration import Members
 from ironkv.raft.log import Log
 from ironkv.raft.messages import Append, AppendReply, Message

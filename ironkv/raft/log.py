@@ -26,8 +26,6 @@ If the log does not contain the last entry of a snapshot from the leader, the sn
 must not read them. During that time, `_base` holds the index and the term of the snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, Protocol
 

@@ -10,10 +10,8 @@ replies to a round give the leader a *lease*, during which it serves reads alone
 so it counts toward a majority only under extra conditions (voters.py).
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -177,7 +175,7 @@ class ReadIndexReply(Value, frozen=True):
     index: int | None
 
 
-Message: TypeAlias = (
+type Message = (
     PreVote | PreVoteReply | Vote | VoteReply | Append | AppendReply | TimeoutNow | ReadIndex | ReadIndexReply
 )
 

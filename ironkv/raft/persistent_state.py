@@ -9,8 +9,6 @@ The state also includes the flag `recovering`, which is set while a node that ha
 (voters.py).
 """
 
-from __future__ import annotations
-
 from ironkv.errors import InvariantViolation
 from ironkv.raft.messages import Message
 

@@ -11,8 +11,6 @@ numbered heartbeat, whose number the follower repeats in its replies. The record
 entries, so a slow or dead follower costs the leader no memory.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import IntEnum
 from typing import Final

@@ -14,8 +14,6 @@ In both cases, a new leader answers no read until it has committed an entry of i
 commit index may be missing writes that an earlier leader has acknowledged.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The leader's read lease depends on this promise. Once a majority has answered a 
 be elected for an election timeout, and a lease is shorter than that (reads.py; thesis §4.2.3, §6.4.1).
 """
 
-from __future__ import annotations
-
 
 class LeaderStickiness:
     __slots__ = ("_amnesia_term", "_amnesia_until", "_timeout", "heard", "heard_round")

@@ -4,8 +4,6 @@ A node adopts any higher term that it sees. Without a limit, a single faulty mes
 the largest possible number, after which no election could ever be held.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 TERMS_PER_TIMEOUT: Final = 1 << 24

@@ -84,8 +84,6 @@ Learners
     vote.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 
 

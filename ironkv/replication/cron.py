@@ -5,8 +5,6 @@ start an election, and then runs the jobs that are due. The timer is guarded wor
 would take no part in Raft. Each job is contained work (`replication.scheduler`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Interfaces through which the Raft driver does its I/O, in a real node or in a simulation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Protocol
 

@@ -1,18 +1,13 @@
 """Events: callbacks through which the Raft group notifies the layers above it, without importing them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import Generic, ParamSpec
 
 from ironkv.replication.peers import wire
 from ironkv.replication.writes.batch import Batch
 from ironkv.state.commands.table import Args
 
-P = ParamSpec("P")
 
-
-class Event(Generic[P]):
+class Event[**P]:
     """List of callbacks. Calling the event calls them in the order of their subscription."""
 
     __slots__ = ("callbacks",)

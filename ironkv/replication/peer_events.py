@@ -1,7 +1,5 @@
 """Peer events: passes messages from other nodes to the components of this node that handle them."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """Raft core of this node, built from the recovered state."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Final
 

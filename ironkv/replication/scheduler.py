@@ -10,15 +10,13 @@ There are two kinds of work (design/faults-of-a-node.md):
 Only the package `replication` runs guarded work. A `FatalError` makes the process exit in both cases.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from ironkv import exit_status
 from ironkv.errors import FatalError, FatalInternalError
@@ -27,7 +25,6 @@ from ironkv.system import clock
 from ironkv.system.internal_errors import InternalErrors
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 
 
 class Scheduler:
@@ -89,7 +86,7 @@ class Scheduler:
         else:
             self.run_from_thread(work, *arguments)
 
-    def run_in_thread(self, work: Callable[[], T], done: Callable[[T], None]) -> None:
+    def run_in_thread[T](self, work: Callable[[], T], done: Callable[[T], None]) -> None:
         """Run `work`, a long script, in its thread. Then pass the result to `done` on the event loop."""
 
         def run() -> None:
@@ -105,7 +102,7 @@ class Scheduler:
 
         self._script_thread.do(run, end)
 
-    def run_on_loop(self, work: Callable[[], T]) -> T:
+    def run_on_loop[T](self, work: Callable[[], T]) -> T:
         """Run `work` on the event loop from any thread. Return its result, or raise its exception."""
         if threading.current_thread() is threading.main_thread():
             return work()

@@ -1,7 +1,5 @@
 """Replication stats: counters, and latencies per batch."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Wiring: the adapter through which the components of a Raft group call each other without imports."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING

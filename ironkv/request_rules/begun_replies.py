@@ -5,8 +5,6 @@ then exist only in that reply. So the proxy or follower stays with the former le
 arrive, or its own client is too slow to take them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 SILENT_MAX_S: Final = 3.0

@@ -10,8 +10,6 @@ So a subscriber's requests run whether or not it reads. As in Redis, all its unr
 SUBSCRIBE, even if that request is still behind others. A client without a login never is one.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

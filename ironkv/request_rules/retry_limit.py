@@ -16,17 +16,15 @@ Only one party may retry a request, or their attempts would add up. So a followe
 that it has received from a proxy or from another node. design/failover.md gives the reasons.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
-from typing import Final, TypeAlias
+from typing import Final
 
 from ironkv.errors import NotAvailable
 
 log = logging.getLogger(__name__)
 
-Terms: TypeAlias = frozenset[int]
+type Terms = frozenset[int]
 """Terms in which a leader had a request and did not answer it."""
 
 NO_TERMS: Final[Terms] = frozenset()

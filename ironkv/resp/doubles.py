@@ -1,7 +1,5 @@
 """Doubles as text, in the notation of Redis."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

@@ -4,8 +4,6 @@ Both need some of the items, such as the OK of a SELECT. But the whole reply may
 and they cannot refuse it either, because the transaction has already taken effect.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.resp.spans import ReplySplitter

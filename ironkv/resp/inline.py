@@ -1,7 +1,5 @@
 """Inline commands: a line of words as typed into telnet, with Redis's quoting (sdssplitargs)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _ESCAPES: Final = {0x6E: 0x0A, 0x72: 0x0D, 0x74: 0x09, 0x62: 0x08, 0x61: 0x07}

@@ -3,8 +3,6 @@
 https://redis.io/docs/latest/develop/use/keyspace-notifications/
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 GENERIC_EVENTS: Final = {

@@ -4,8 +4,6 @@ The notices tell the proxy whether it is safe to send a request again. The proxy
 application.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 BLOCKED_NOTICE: Final = b">1\r\n$7\r\nblocked\r\n"

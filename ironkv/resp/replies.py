@@ -25,17 +25,15 @@
 Specification: https://redis.io/docs/latest/develop/reference/protocol-spec/
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import chain
 from operator import itemgetter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from ironkv.errors import ReplyError
 from ironkv.resp.doubles import format_float, format_floats
 
-Reply: TypeAlias = Any
+type Reply = Any
 """One of the types in the table above.
 
 The alias is `Any`, because a recursive union costs more than it catches.

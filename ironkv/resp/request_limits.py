@@ -6,8 +6,6 @@ connection stays open. After a close, a client that is still sending would get a
 error, and its library would send the whole pipeline again.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import NamedTuple
 

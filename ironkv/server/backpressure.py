@@ -7,8 +7,6 @@ clients write too. Above its limit, the server stops reading the client's socket
 The setting `limits.max_proposal_bytes` also limits the sum for all clients.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.replication.group import Group

@@ -5,8 +5,6 @@ heartbeats and cause an election. So the code that runs these requests reports t
 the budget is spent, further slow requests wait until the event loop has served its sockets and timers.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

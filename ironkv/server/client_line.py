@@ -1,7 +1,5 @@
 """Description of a client, as CLIENT LIST and ACL LOG show it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.resp.quoting import decode_text

@@ -13,8 +13,6 @@ huge MSET among a few SETs. If no write stands out, the slow log gets one entry 
 A node only counts the commands of its own clients, and not the entries that it applies as a follower.
 """
 
-from __future__ import annotations
-
 import functools
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Runs a command that was typed into the web console, through a connection without a socket."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast
 

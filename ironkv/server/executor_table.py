@@ -10,18 +10,15 @@ were inside the forwarding wrapper, the audit log would miss the command. So `no
 the order, which does not depend on which feature is built first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TypeAlias
 
 from ironkv.server.client import Client
 from ironkv.server.extension_point import SecondOwner
 from ironkv.server.states import Executor
 from ironkv.state.commands.table import Args, Command
 
-Wrapper: TypeAlias = Callable[[Executor, Client, Command, Args], bool]
+type Wrapper = Callable[[Executor, Client, Command, Args], bool]
 """Like an `Executor`, but with the wrapped executor as an extra first argument."""
 
 

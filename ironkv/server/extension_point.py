@@ -9,12 +9,7 @@ Unlike a plain attribute, an extension point raises an error if a second feature
 number of features may take part, use an `Event` of `ironkv.replication` instead.
 """
 
-from __future__ import annotations
-
 from enum import Enum
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
 class SecondOwner(RuntimeError):
@@ -28,7 +23,7 @@ class _NoDefault(Enum):
     REQUIRED = "required"
 
 
-class ExtensionPoint(Generic[T]):
+class ExtensionPoint[T]:
     """Function or object that at most one feature provides."""
 
     __slots__ = ("_name", "current", "is_provided")

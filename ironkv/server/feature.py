@@ -31,20 +31,15 @@ A feature never assigns an attribute of another component. The component could n
 attribute, and a second feature would silently undo the first one's assignment.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TypeVar
 
 from ironkv.server.executor_table import Wrapper
 from ironkv.server.server import Server
 from ironkv.server.states import Executor
 from ironkv.state.commands.table import Command
 
-F = TypeVar("F", bound=Callable[..., object])
 
-
-def serves(*names: str) -> Callable[[F], F]:
+def serves[F: Callable[..., object]](*names: str) -> Callable[[F], F]:
     """Make a method (client, args) -> reply the handler of these LOCAL commands (`Command.name`)."""
 
     def mark(method: F) -> F:
@@ -54,7 +49,7 @@ def serves(*names: str) -> Callable[[F], F]:
     return mark
 
 
-def reports(section: str) -> Callable[[F], F]:
+def reports[F: Callable[..., object]](section: str) -> Callable[[F], F]:
     """Make a method () -> `Fields` a source of this section of INFO."""
 
     def mark(method: F) -> F:

@@ -1,7 +1,5 @@
 """Listener: accepts client connections."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 

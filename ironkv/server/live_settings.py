@@ -1,7 +1,5 @@
 """Live settings: applies the changes of CONFIG SET to the components that keep copies of settings."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING
 

@@ -11,8 +11,6 @@ The check is a *gate*, which every request must pass before it runs. The gate is
   time. The same holds for a node that has just joined, until it has received the cluster's users.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import LOADING, WAITING, NotAvailable

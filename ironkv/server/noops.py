@@ -11,8 +11,6 @@ is safe, because the first run has changed nothing, and the client has never see
 the request has run only once, at the time of the retry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

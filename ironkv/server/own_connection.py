@@ -1,7 +1,5 @@
 """Connection from a helper process that this node has started itself, through a socket pair."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import cast
 

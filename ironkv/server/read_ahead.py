@@ -10,8 +10,6 @@ has read nothing for a short time, the node reads one more *portion* of 8 MiB fr
 that is merely slow to read is still throttled. A client that has not logged in gets no portion.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from typing import TYPE_CHECKING, Final

@@ -16,8 +16,6 @@ The reads of a logged transaction are *exempt*, because its writes can no longer
 checked these reads before it logged the transaction (`features.transactions.parts`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

@@ -1,11 +1,9 @@
 """Server: holds the request loop and its components for one Raft group."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Iterable, Sequence
 from types import FrameType
-from typing import Any, TypeAlias
+from typing import Any
 
 from ironkv.config.settings import LIVE
 from ironkv.replication.events import Event
@@ -31,7 +29,7 @@ from ironkv.state.commands.costs.model import UNKNOWN
 from ironkv.state.types.write_limits import WriteLimits
 from ironkv.system import clock
 
-Fields: TypeAlias = Iterable[tuple[str, object]]
+type Fields = Iterable[tuple[str, object]]
 """Names and values of fields of INFO."""
 
 

@@ -9,11 +9,9 @@ calls the command's *executor*, the function that runs the request. So no code p
 client without gates pays nothing for them.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable
-from typing import TYPE_CHECKING, ClassVar, TypeAlias
+from typing import TYPE_CHECKING, ClassVar
 
 from ironkv.errors import ReplyError
 from ironkv.state.commands.table import Args, Command
@@ -21,7 +19,7 @@ from ironkv.state.commands.table import Args, Command
 if TYPE_CHECKING:
     from ironkv.server.client import Client
 
-Executor: TypeAlias = Callable[["Client", Command, Args], bool]
+type Executor = Callable[[Client, Command, Args], bool]
 """Function that runs a request once it has passed the gates.
 
 An executor returns False if the request must wait. The request then stays first in the client's queue, and
@@ -29,7 +27,7 @@ passes the gates again when the client resumes. Unless the executor has suspende
 resumes as soon as all earlier requests have been answered.
 """
 
-Verdict: TypeAlias = Command | ReplyError | Executor | None
+type Verdict = Command | ReplyError | Executor | None
 """Decision of a gate about one request.
 
     Command      The request passes. Later gates and the executor get this command, normally the same one.

@@ -1,7 +1,5 @@
 """Statistics: the node-wide counters of INFO stats. Counters per command are in `command_stats`."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter, deque
 from typing import Final, NamedTuple

@@ -11,8 +11,6 @@ A write that would change nothing, such as RPOP on an empty list, needs no log e
 Neither does a request that only reads although its command can write, such as SORT without STORE.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ironkv.errors import CommandError, NotAvailable, ReplyError

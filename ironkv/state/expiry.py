@@ -25,8 +25,6 @@ Sorted lists take about 9 bytes per key, and shrink as keys leave. Dicts or sets
 take 30 to 200 bytes per key, depending on their history.
 """
 
-from __future__ import annotations
-
 from binascii import crc_hqx
 from bisect import bisect_left
 from collections import defaultdict

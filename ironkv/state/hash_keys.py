@@ -10,8 +10,6 @@ Therefore, no dict or set in the replicated state uses a number from a client as
 bytes instead. `tests/state/test_hash_keys.py` searches the state for violations of this rule.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

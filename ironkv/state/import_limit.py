@@ -1,7 +1,5 @@
 """The limit on a shard's memory usage while hash slots are moved to it, as used by both nodes and tools."""
 
-from __future__ import annotations
-
 from typing import Final
 
 IMPORT_SHARE: Final = 0.75

@@ -1,7 +1,5 @@
 """Strings that Redis stores as integers. Encodings of values and Redis's binary formats depend on them."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

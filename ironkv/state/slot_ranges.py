@@ -7,20 +7,18 @@ A set of slots has three representations:
     table    one byte for each slot. This form is the fastest for testing the slot of a request.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 from msgspec import Meta
 
 from ironkv.errors import CommandError
 from ironkv.state.slots import SLOTS
 
-Slot: TypeAlias = Annotated[int, Meta(ge=0, lt=SLOTS)]
-Ranges: TypeAlias = tuple[tuple[Slot, Slot], ...]
+type Slot = Annotated[int, Meta(ge=0, lt=SLOTS)]
+type Ranges = tuple[tuple[Slot, Slot], ...]
 """(First slot, last slot) of each range, in ascending order."""
 
 ALL_SLOTS: Final[Ranges] = ((0, SLOTS - 1),)

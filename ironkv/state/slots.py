@@ -3,8 +3,6 @@
 https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/#key-distribution-model
 """
 
-from __future__ import annotations
-
 from binascii import crc_hqx
 from typing import Final
 

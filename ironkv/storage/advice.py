@@ -6,8 +6,6 @@ acknowledged write. The advice does not say "if all other nodes are healthy". Th
 there are no other nodes, and the operator would then give up the only copy of the data.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterator

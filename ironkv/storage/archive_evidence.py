@@ -9,16 +9,14 @@ it. These positions are the *evidence* that the archived entry came from this cl
 ironkv/modules/archive/DESIGN.md.
 """
 
-from __future__ import annotations
-
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 import msgspec
 
 FILE: Final = "archive-evidence"
 """File in a data directory with the evidence for each archive, as JSON."""
 
-LogPoint: TypeAlias = tuple[int, int, int]
+type LogPoint = tuple[int, int, int]
 """Index and term of an entry, and the timestamp in ms of the last batch up to that entry."""
 
 

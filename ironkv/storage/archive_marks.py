@@ -5,12 +5,10 @@ running node (`modules.archive.node.marks`) and `ironkv compact` both read the m
 so that they keep the entries that are not archived yet.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -19,8 +17,6 @@ log = logging.getLogger(__name__)
 FILE: Final = "archives"
 NOTHING: Final = -1
 """Value of `Mark.needed` for an archive that never had a successful upload. No entries are kept for it."""
-
-T = TypeVar("T")
 
 
 class Mark(msgspec.Struct):
@@ -40,7 +36,7 @@ class Mark(msgspec.Struct):
     """Reason why the uploader fails; empty from its next report of progress on."""
 
 
-def load_by_name(file: Path, shape: type[dict[str, T]], consequence: str) -> dict[str, T]:
+def load_by_name[T](file: Path, shape: type[dict[str, T]], consequence: str) -> dict[str, T]:
     """Read a JSON file that has one value for each archive name, and decode it as the dict type `shape`.
 
     If the file is missing, return an empty dict. If it is unreadable, also return an empty dict, and log the

@@ -9,8 +9,6 @@ The system calls are made through ctypes, because libc has no wrappers for them.
 wrappers, but they cannot write from aligned memory, which O_DIRECT requires.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import mmap

@@ -15,11 +15,9 @@ CRC covers its record and its index, and is seeded with the CRC of the previous 
 detects an entry that is missing, swapped or left over from another log.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from struct import Struct
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from isal.isal_zlib import crc32
 
@@ -39,7 +37,7 @@ start whether a missing write-ahead log means that writes are lost.
 """
 WAL_FORMAT: Final = 1
 BASE_FORMAT: Final = 1
-Buffer: TypeAlias = bytes | memoryview
+type Buffer = bytes | memoryview
 _CRC: Final = Struct("<I")
 _ENTRY: Final = Struct("<BBQ")
 _HARD: Final = Struct("<BQQB")

@@ -3,8 +3,6 @@
 Unlike `Journal`, it opens even if the term, the vote, the record of the first entry or some entries are lost.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import lmdb

@@ -4,8 +4,6 @@ The file `identity` says whose directory it is, and is written before anything e
 and the snapshots are in `snapshots/`. design/data-format.md lists all files.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import logging

@@ -18,8 +18,6 @@ smaller. How much data a node accepts thus depends only on its disk, and not on 
 grown so far. The journal's *map* is LMDB's size limit for it, `journal.map_size`.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

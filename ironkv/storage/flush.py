@@ -4,8 +4,6 @@ On macOS, fsync and O_DSYNC only hand the data to the drive, which may keep it i
 F_FULLFSYNC also flushes that cache (see fsync(2) of macOS).
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -10,8 +10,6 @@ s old, which is Linux's write-back delay. A missing or corrupt mark is ignored, 
 it.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -8,8 +8,6 @@ The remedies for a corrupt file can lose data, so a file is called corrupt only 
 of the check, such as a file system without mmap or a child that the OOM killer has killed, is an OSError.
 """
 
-from __future__ import annotations
-
 import errno
 import faulthandler
 import os

@@ -1,7 +1,5 @@
 """I/O thread: runs work that waits for a disk in order, outside the event loop."""
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The journal consists of an LMDB database, and a write-ahead log for small writes. See `storage.journal`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import queue

@@ -3,8 +3,6 @@
 `replication.disk.undo_point` explains how the node keeps the data from before that command.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -14,8 +14,6 @@ lock file is kept in memory where that is possible. It then only coordinates the
 which is enough, because the lock of the data directory excludes all other processes.
 """
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os

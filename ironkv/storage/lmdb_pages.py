@@ -15,8 +15,6 @@ the number of the first. Source: mdb.c of LMDB 0.9, for 64-bit little-endian mac
 The caller must verify each record, because pages have no checksums.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import struct

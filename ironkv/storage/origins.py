@@ -17,8 +17,6 @@ A restore also writes an id into the file, by which the nodes know that they hav
 their settings (`features.acl.edited_users`).
 """
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import Final

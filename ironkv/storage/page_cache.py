@@ -3,8 +3,6 @@
 The kernel may cache a file for months, and verifying the cached copy would say nothing about the disk.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import sys

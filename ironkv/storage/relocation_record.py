@@ -7,8 +7,6 @@ this node's new address, and `old` has the members' addresses according to the l
 once the log has the new addresses (`replication.members.relocation`).
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Final, NamedTuple

@@ -10,8 +10,6 @@ reads the archive removes the same writes from the archived entries (`after_skip
 their records, to detect a skip that was made on only some of them (`divergence.skip_check`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable
 from pathlib import Path

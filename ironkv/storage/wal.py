@@ -9,8 +9,6 @@ overwritten from its beginning. Records and checkpoints are numbered in one sequ
 *stamp* that identifies the journal.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

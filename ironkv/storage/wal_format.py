@@ -24,8 +24,6 @@ cases apart:
     F4  The file is at least as long as its header says.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from struct import Struct
 from typing import Final

@@ -9,8 +9,6 @@ Kubernetes renews a Secret. A separate thread polls and loads the files. They ma
 and the event loop must keep serving clients if that file system hangs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -20,7 +18,7 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from ironkv.system import clock, x509
 from ironkv.system.tls import Files, Rejection, TlsError, peer_rejection
@@ -34,7 +32,7 @@ RETRY_CHECKS: Final = 10
 HANGING_S: Final = 5.0
 """Seconds after which a check that has not returned is reported as an error."""
 
-Action: TypeAlias = Callable[[], None]
+type Action = Callable[[], None]
 
 
 class Validity(NamedTuple):

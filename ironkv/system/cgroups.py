@@ -1,7 +1,5 @@
 """Memory limits of this process from cgroups and `ulimit`, and the defaults that are derived from them."""
 
-from __future__ import annotations
-
 import os
 import resource
 from pathlib import Path

@@ -12,8 +12,6 @@ In the methods of `ClusterClock`, all times are in ms. `now` is the reading of t
 `wall` is the reading of its system clock, and `others` are the ids of the other voters.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Collection, Iterator

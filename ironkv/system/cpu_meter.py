@@ -5,8 +5,6 @@ throughput. All threads count, as in `top`. The value can slightly exceed 100 %,
 write to the disk run in parallel with the event loop.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, NamedTuple
 

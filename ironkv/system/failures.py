@@ -8,8 +8,6 @@ as a peer or a host name. The health checks report these failures, and they are 
     cannot connect to node2 at node2.example:6380: its certificate is invalid: certificate has expired
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

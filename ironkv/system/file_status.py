@@ -4,8 +4,6 @@
 would then take its intact journal for lost, and a tool would call a directory without its snapshots complete.
 """
 
-from __future__ import annotations
-
 import errno
 import stat
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Socket helpers for the end of a connection: detecting a close by the peer, and closing without loss."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

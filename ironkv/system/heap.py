@@ -3,8 +3,6 @@
 https://man7.org/linux/man-pages/man3/malloc_trim.3.html
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 from typing import Final

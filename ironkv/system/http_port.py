@@ -12,15 +12,13 @@ into the log, even if the malformed line is the header with the token. So this p
   example through the traceback of its error. A node never frees an old cycle, so the port breaks these.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket
 import ssl
 import traceback
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from aiohttp import StreamReader, web
 from aiohttp.http import HttpProcessingError
@@ -29,8 +27,6 @@ from aiohttp.typedefs import Handler
 from ironkv.system.failures import FailureLog
 from ironkv.system.open_files import HTTP_PORT_LEAVES, strangers_allowed
 from ironkv.system.tls import Port, PortLimits
-
-T = TypeVar("T")
 
 FIRST_S: Final = 10.0
 """Time limit for the first complete request of a connection, in seconds."""
@@ -168,7 +164,7 @@ def allow_body(request: web.Request, size: int) -> None:
     cast(_HttpConnection, request.protocol).allow(size)
 
 
-async def wait_while_connected(request: web.Request, work: Awaitable[T], timeout_s: float) -> T:
+async def wait_while_connected[T](request: web.Request, work: Awaitable[T], timeout_s: float) -> T:
     """Like `asyncio.wait_for`, but also cancel `work` and raise TimeoutError when the client disconnects.
 
     aiohttp's `handler_cancellation` would cancel every handler. Then nobody would receive the exception of a

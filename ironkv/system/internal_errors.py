@@ -6,8 +6,6 @@ the process remembers its first internal error, and the health checks report tha
 restarts the process (design/faults-of-a-node.md).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ A PING cannot tell a dead connection from a peer that is merely busy. But the pe
 and keepalive probes even while the peer's process is busy. So this module relies on TCP's acknowledgements.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Listening: opens TCP ports and Unix sockets, with errors that name the setting to change."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

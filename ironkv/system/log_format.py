@@ -1,7 +1,5 @@
 """Log formats: text for people, or JSON with one object per line for programs."""
 
-from __future__ import annotations
-
 import json
 import logging
 import re

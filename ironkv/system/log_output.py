@@ -8,8 +8,6 @@ reports the failure to the metrics and to `ironkv doctor`.
 As in Redis, a write can still block, for example on a pipe that nobody reads.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import logging

@@ -1,7 +1,5 @@
 """Files without a name for secrets, which on Linux never reach a disk."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import sys

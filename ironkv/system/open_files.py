@@ -13,8 +13,6 @@ important uses:
 With a low `ulimit -n`, all reserves shrink in proportion.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

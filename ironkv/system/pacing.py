@@ -7,8 +7,6 @@ of the time. Under a high load it gets a twentieth, so that it still finishes. T
 time rather than in requests, because one request can cost a thousand times more than another.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.system import clock

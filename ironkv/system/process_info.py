@@ -1,7 +1,5 @@
 """Processes as the system reports them: their command lines, and which one listens on a port."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Describes a starting node's progress in words, so that the tools, the web console and the log agree."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Redaction: keeps passwords out of messages that quote a wrong argument or setting."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -5,8 +5,6 @@ message, which is repeated twice, and soon the link carries nothing but copies. 
 that answers really take, as in TCP (RFC 6298).
 """
 
-from __future__ import annotations
-
 
 class ResendTimer:
     """Timer for a series of messages, of which one at a time is unanswered. Times are monotonic, in ms."""

@@ -15,8 +15,6 @@ by now. So a caller may only accept stale addresses if it verifies who answers, 
 cluster. RFC 8767 describes the same idea for name servers.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import contextlib
@@ -26,7 +24,7 @@ from collections.abc import Callable, Iterator
 from functools import lru_cache
 from ipaddress import ip_address
 from math import inf
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ironkv.system import clock, tls
 from ironkv.system.failures import LOOKUP, FailureLog
@@ -45,8 +43,6 @@ PREFETCH_S: Final = 300.0
 """Seconds between two lookups of a name that is only prefetched."""
 PREFETCH_RETRY_S: Final = 10.0
 """The same interval for a name that has never had an address."""
-
-P = TypeVar("P", bound=asyncio.Protocol)
 
 
 class ResolvedHost(NamedTuple):
@@ -99,7 +95,7 @@ class Resolver:
             self._names[host] = _HostName(host, self._failures)
         return self._names[host]
 
-    async def connect(
+    async def connect[P: asyncio.Protocol](
         self,
         found: ResolvedHost,
         port: int,
@@ -133,7 +129,9 @@ class Resolver:
                 return await _connect(make_protocol(ip), ip, port, context, server_name)
 
 
-async def _connect(protocol: P, ip: str, port: int, context: ssl.SSLContext | None, server_name: str) -> P:
+async def _connect[P: asyncio.Protocol](
+    protocol: P, ip: str, port: int, context: ssl.SSLContext | None, server_name: str
+) -> P:
     transport, _ = await asyncio.get_running_loop().create_connection(
         lambda: protocol, ip, port, ssl=context, server_hostname=server_name if context else None
     )

@@ -4,8 +4,6 @@ As in sd_notify(3), each notification is a datagram to the socket in the environ
 Sockets are kept in systemd's file descriptor store.
 """
 
-from __future__ import annotations
-
 import array
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Raises an exception in another thread, as a signal handler can in the main thread."""
 
-from __future__ import annotations
-
 import ctypes
 import sys
 import threading

@@ -7,8 +7,6 @@ A private key that all users can read causes only a warning, because container s
 permissions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

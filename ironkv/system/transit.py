@@ -1,7 +1,5 @@
 """Explains why a file of data is unreadable, if it was compressed or converted on its way to this machine."""
 
-from __future__ import annotations
-
 import codecs
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Units: sizes and durations as people read them."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 

@@ -4,8 +4,6 @@ Nodes, the proxy and the tools often get the same file or the same Kubernetes Se
 these functions, so they cannot disagree about its value. This module must need only the standard library.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ Python's `ssl` module only exposes these fields for the peer of a connection. Th
 certificates.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 import warnings

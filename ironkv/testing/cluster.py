@@ -1,7 +1,5 @@
 """Temporary clusters of real nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Self

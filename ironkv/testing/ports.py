@@ -1,7 +1,5 @@
 """Free ports for nodes that must find their port again after a restart."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

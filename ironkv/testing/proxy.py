@@ -1,7 +1,5 @@
 """A temporary `ironkv proxy`."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Sequence
 

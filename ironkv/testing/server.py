@@ -1,7 +1,5 @@
 """A temporary standalone node."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Self

@@ -1,7 +1,5 @@
 """Temporary sharded clusters of real nodes."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Mapping
 from pathlib import Path

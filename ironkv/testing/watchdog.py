@@ -8,8 +8,6 @@ portable, and it fires as soon as the *thread* that started a node exits.
 The watchdog runs this file as a script, so the file imports only the standard library.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Workspace: the temporary directory, the environment and the process group of some nodes."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sysconfig

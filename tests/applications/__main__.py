@@ -1,7 +1,5 @@
 """Job queues, sessions and chat servers behind `ironkv proxy`, while nodes are killed."""
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

@@ -1,7 +1,5 @@
 """The campaign: applications work through one proxy, while one node after the other is killed."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import statistics

@@ -4,8 +4,6 @@ Those that only the nightly campaign runs are installed in build/applications. T
 of the suite, because arq needs an older redis-py.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -4,8 +4,6 @@ A fault is a generator. It prepares itself, yields once the fault has begun, and
 over. It raises AssertionError if the fault has not had its effect on the store.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterator

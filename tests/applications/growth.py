@@ -3,8 +3,6 @@
 No client may see an error or a closed connection, and each write, job and message must happen once.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import signal

@@ -1,7 +1,5 @@
 """An application under a load that goes on during a fault, and the count of what became of its jobs."""
 
-from __future__ import annotations
-
 import bisect
 import contextlib
 import math

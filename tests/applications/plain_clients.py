@@ -1,7 +1,5 @@
 """Plain clients, which never repeat a request, and fail at the first reply that is not exact."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """What both tables do before their trials: check the machine, and provide the processes."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import multiprocessing

@@ -1,7 +1,5 @@
 """The products of docs/clients.md: their installation, their settings, and work under kills."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The table as Markdown."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A running application: its processes, the jobs that it was given, and what became of them."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """What the tests of the sites in docs/django.md and docs/nodejs.md share."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """The two stores of the table: three IronKV nodes behind a proxy, and one Redis that syncs each write."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import subprocess

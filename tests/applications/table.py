@@ -4,8 +4,6 @@ docs/under-faults.md has the rules. The exit status is 1 if a cell is red or a f
 could not be run, and 2 if a program is missing. The faults of the network need root.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shlex

@@ -1,7 +1,5 @@
 """Short forms of `python -m tests.applications` and of `python -m tests.applications.table`."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

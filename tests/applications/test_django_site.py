@@ -4,8 +4,6 @@ The test installs the page's packages in build/applications/django, and builds t
 programs/shop has what a reader would write: pages, tasks and a consumer.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """What the guides promise to applications beyond the faults that the campaign and the table cover."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The guide's keepalive.py. The row `proxy-gone` of the table shows what it does for real workers."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

@@ -5,8 +5,6 @@ build/applications, and saves the page's three files.
 programs/node_shop has what a reader would add: the job, more pages, and a browser.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The tables name what is missing before they start."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -4,8 +4,6 @@ The first run installs each product in build/applications. A test adds only sett
 IronKV, such as ports and paths.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

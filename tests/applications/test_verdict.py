@@ -1,7 +1,5 @@
 """The rules of `python -m tests.applications.table`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.applications import report

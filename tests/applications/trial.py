@@ -1,7 +1,5 @@
 """A trial: the applications share one store, and go through one fault."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

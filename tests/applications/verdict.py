@@ -1,7 +1,5 @@
 """The three rules that judge a row of the table, and their exceptions."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from tests.applications.faults import PROXY_GONE, PROXY_REPLACED

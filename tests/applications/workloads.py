@@ -3,8 +3,6 @@
 The settings are read from the pages. If a page is rearranged, only the `guide` of a workload has to follow.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Mapping

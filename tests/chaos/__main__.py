@@ -16,8 +16,6 @@ log within a minute, their directories must verify, and the history of each key 
 Delay and loss of packets are left to the simulation, and full disks to `tests.storage`.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import statistics

@@ -7,8 +7,6 @@ All values are counters, so a higher value is a newer one. A cached value is sta
 - The client uses the value more than `STALE_S` after a newer one was acknowledged to any client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

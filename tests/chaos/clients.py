@@ -1,7 +1,5 @@
 """Chaos clients: they try every node, and record their requests and the replies."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter, deque

@@ -1,7 +1,5 @@
 """Fault injection: one or two kinds of faults at a time, drawn from a seed."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Nodes of a chaos run: real processes with real disks, each on a host with its own clock and faults."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

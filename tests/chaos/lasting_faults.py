@@ -5,8 +5,6 @@ anew, such as a restart or a failover, as far as a healthy majority remains. It 
 named.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -7,8 +7,6 @@ Each fault of `lasting_faults` gets a new `Site`: three nodes that know each oth
 Clients record their requests through that proxy all the time, and their history must be linearizable.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

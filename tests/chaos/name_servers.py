@@ -1,7 +1,5 @@
 """Name servers of a run, which the real C library of nodes and proxies asks."""
 
-from __future__ import annotations
-
 import selectors
 import socket
 import threading

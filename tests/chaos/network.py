@@ -4,8 +4,6 @@ The run removes all namespaces at its end. This needs root and the right to crea
 own network is not changed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

@@ -1,7 +1,5 @@
 """A short run of `tools/chaos`, and tests of its checks."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

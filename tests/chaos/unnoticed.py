@@ -10,8 +10,6 @@ faults of leaders may be refused (`retry_limit`). Its client sends it again, so 
 that it had not happened.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

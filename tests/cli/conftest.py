@@ -1,7 +1,5 @@
 """Data directory of a stopped node, written by the storage classes of a real node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

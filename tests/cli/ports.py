@@ -1,7 +1,5 @@
 """Ports for `ironkv cluster start --port`, which needs consecutive ones, and others at fixed offsets."""
 
-from __future__ import annotations
-
 import atexit
 import random
 import socket

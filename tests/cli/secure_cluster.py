@@ -1,7 +1,5 @@
 """A cluster as in production: TLS only, client certificates, and no usable user `default`."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

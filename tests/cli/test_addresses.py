@@ -1,7 +1,5 @@
 """The ways to name a cluster or a data directory on the command line."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 `advice()` lists these commands by reading the string literals of the package.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import io

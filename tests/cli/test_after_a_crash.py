@@ -1,7 +1,5 @@
 """After `kill -9`, each offline tool shows what a restart would serve."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """`ironkv backup` and `ironkv restore`: from a running node to a file, and from the file to a new cluster."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from concurrent.futures import ThreadPoolExecutor

@@ -3,8 +3,6 @@
 The arguments come from the parser, so a new option is tried without a change here.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import io

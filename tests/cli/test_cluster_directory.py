@@ -1,7 +1,5 @@
 """The directory that `ironkv cluster start` creates. tests/deploy/test_release.py starts its nodes."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The ports of a new local cluster, and the tools at its default address."""
 
-from __future__ import annotations
-
 import gc
 import json
 import re

@@ -1,7 +1,5 @@
 """The one program: its help, its common options, completion, and the command lines in the documents."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import socket

@@ -1,7 +1,5 @@
 """`ironkv-compact`: a smaller directory with exactly the same state, wherever the tool was interrupted."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """Data directories for a new cluster: an incomplete one is refused by nodes and tools."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Independent reader of data directories, written from design/data-format.md alone."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

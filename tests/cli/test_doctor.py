@@ -1,7 +1,5 @@
 """Findings of `ironkv doctor` from simulated facts, and a real measurement of a disk."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The doctor names each node and proxy that is too old for this version."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """`ironkv-dump`: contents of a stopped node's directory, for people, for programs and for another Redis."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

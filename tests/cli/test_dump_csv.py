@@ -1,7 +1,5 @@
 """`ironkv dump` writes no formula for a spreadsheet, and loses no byte."""
 
-from __future__ import annotations
-
 import ast
 import csv
 import io

@@ -1,7 +1,5 @@
 """`ironkv dump` shows its progress until the output is complete, unless that output goes to the terminal."""
 
-from __future__ import annotations
-
 import os
 import pty
 import subprocess

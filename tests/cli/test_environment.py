@@ -1,7 +1,5 @@
 """The tools take their connection from the environment, and options override it."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """`ironkv init`: its folder and its bundles. tests/guides/test_production.py runs a cluster from them."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """`ironkv dump --log` for certain keys, times and the last entries."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The offline tools accept every path that the system accepts, even one that is not valid UTF-8."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

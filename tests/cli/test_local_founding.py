@@ -1,7 +1,5 @@
 """`ironkv cluster start` founds its cluster exactly once, also if that is interrupted."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tools on a volume as a container sees it: a mount point with `lost+found` and a read-only parent."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`ironkv dump --key`: the replay for one key gives the same result as the full load."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from random import Random

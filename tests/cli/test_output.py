@@ -1,7 +1,5 @@
 """The progress that the tools print."""
 
-from __future__ import annotations
-
 from itertools import count
 from types import SimpleNamespace
 

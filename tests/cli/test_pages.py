@@ -1,7 +1,5 @@
 """Messages lead to the pages that the wheel has installed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from ironkv.cli.pages import with_full_paths

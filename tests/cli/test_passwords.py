@@ -1,7 +1,5 @@
 """The passwords in the folder of `ironkv init`: in the bundles during a change, and in a restore."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """`-` in place of a file: the data goes through a pipe, and everything else to stderr."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

@@ -1,7 +1,5 @@
 """File permissions: only the owner can read files with values or password hashes, whatever the umask is."""
 
-from __future__ import annotations
-
 import os
 import stat
 import subprocess

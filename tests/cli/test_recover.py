@@ -1,7 +1,5 @@
 """`ironkv recover`: a cluster of one node from a surviving directory, and only after a confirmation."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

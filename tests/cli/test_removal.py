@@ -1,7 +1,5 @@
 """`ironkv init --remove` replaces every secret that the machine has, in two steps without an interruption."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Iterator
 from contextlib import AbstractContextManager

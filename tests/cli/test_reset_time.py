@@ -1,7 +1,5 @@
 """`--reset-time`: the new cluster has the time of this machine, and keys keep their remaining time."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`ironkv` with a real cluster that needs a password."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

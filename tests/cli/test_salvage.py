@@ -1,7 +1,5 @@
 """`--accept-loss` on a damaged only copy: the right data, a stated loss, or a clear refusal."""
 
-from __future__ import annotations
-
 import errno
 import json
 import mmap

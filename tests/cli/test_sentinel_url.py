@@ -1,7 +1,5 @@
 """The URL by which `ironkv migrate` takes the Sentinels of a source."""
 
-from __future__ import annotations
-
 import argparse
 
 import pytest

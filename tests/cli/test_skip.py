@@ -1,7 +1,5 @@
 """`ironkv skip`: all replicas skip one entry that none of them can apply, and no other entry."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

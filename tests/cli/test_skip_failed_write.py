@@ -1,7 +1,5 @@
 """`ironkv skip` does not certify a version in which a write fails, because operators would install it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgpack

@@ -1,7 +1,5 @@
 """The tools read times, passwords, paths and files as people type and save them."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import ssl

@@ -1,7 +1,5 @@
 """`--without`: the log is replayed to its end without a mistaken command."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

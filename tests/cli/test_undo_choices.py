@@ -1,7 +1,5 @@
 """An undo repeats a pop or a trim for exactly the elements that it removed in the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from random import Random

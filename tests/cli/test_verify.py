@@ -1,7 +1,5 @@
 """`ironkv verify`: it reports damage, and directories whose contents differ."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from unittest.mock import create_autospec

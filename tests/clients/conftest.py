@@ -1,7 +1,5 @@
 """One cluster that all client tests share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

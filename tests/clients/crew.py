@@ -1,7 +1,5 @@
 """Client programs that run in parallel, each with a time limit. Their child processes end with them."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

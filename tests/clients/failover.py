@@ -3,8 +3,6 @@
 `python -m tests.clients.failover [MODE …]` measures what docs/clients.md says about them.
 """
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import sys

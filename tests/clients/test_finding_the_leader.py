@@ -1,7 +1,5 @@
 """Leader discovery: unmodified Redis Cluster and Sentinel clients find the leader and its successor."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Forwarding: a follower accepts all commands from clients that know nothing of the cluster."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

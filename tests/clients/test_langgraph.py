@@ -1,7 +1,5 @@
 """LangGraph, unmodified. This test needs `pip install langgraph langgraph-checkpoint-redis`."""
 
-from __future__ import annotations
-
 import sys
 from importlib.util import find_spec
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Job queues, caches, sessions, locks and rate limiters from PyPI and npm, unmodified."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Iterator

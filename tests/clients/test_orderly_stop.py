@@ -1,7 +1,5 @@
 """Real libraries with their default retries count each increment while a process stops in order."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

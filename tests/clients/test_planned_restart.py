@@ -1,7 +1,5 @@
 """Planned restart: redis-py with default settings sees no error while all nodes restart in turn."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """redis-cli's tools, and the default tests of redis-benchmark."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

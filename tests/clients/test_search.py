@@ -1,7 +1,5 @@
 """Libraries for JSON and search, unmodified. They read replies by position, and compare error texts."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

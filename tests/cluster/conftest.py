@@ -4,8 +4,6 @@ The election timeouts are longer than the default. A short stall of a busy machi
 leader in the middle of a test.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A node whose state diverges once from that of the others: it stores a wrong value for `planted`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ironkv.__main__ import main

@@ -4,8 +4,6 @@ The features are taken away before IronKV is imported. A name with a dot is an a
 `memory=MB` limits the memory, and `turns` records how long the event loop is busy at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import errno

@@ -1,7 +1,5 @@
 """Exceptions that a test plants in real nodes and proxies, as a bug would raise them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Heavy commands with default settings: they delay other clients, but cause no election."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator

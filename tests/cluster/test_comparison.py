@@ -1,7 +1,5 @@
 """State comparison of real nodes: a node that has diverged fetches the state again."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from pathlib import Path

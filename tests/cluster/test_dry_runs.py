@@ -1,7 +1,5 @@
 """The real signal ends a trial on real nodes, and the refusal reaches its client on every way."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

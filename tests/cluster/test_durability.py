@@ -1,7 +1,5 @@
 """Durability: acknowledged writes and their expiry times survive any crash."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Eviction with real memory: a cluster that is a cache takes any number of writes."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Failover: nodes are killed, stopped and restarted. Writes continue, and no acknowledged write is lost."""
 
-from __future__ import annotations
-
 import select
 import signal
 from collections.abc import Iterator

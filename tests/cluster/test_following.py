@@ -1,7 +1,5 @@
 """Follower behaviour: with `reject` it refuses writes and names the leader. It serves no stale reads."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from pathlib import Path

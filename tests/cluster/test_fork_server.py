@@ -1,7 +1,5 @@
 """Nodes that the fork server starts are like those of `subprocess.Popen`."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

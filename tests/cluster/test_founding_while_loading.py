@@ -1,7 +1,5 @@
 """Empty nodes found no cluster while a later member is still loading the only copy of the data."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from pathlib import Path

@@ -3,8 +3,6 @@
 The tests mount a real file system of some MB.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

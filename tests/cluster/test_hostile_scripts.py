@@ -1,7 +1,5 @@
 """Hostile Lua scripts on a real cluster: an operator ends them, and writes work again within ten seconds."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """An exception in guarded work makes a node exit with 75. After any other, a process asks for a restart."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from pathlib import Path

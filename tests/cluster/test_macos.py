@@ -1,7 +1,5 @@
 """Development on a Mac, as far as Linux can show it. The workflow `ci.yml` has a job for a real one."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

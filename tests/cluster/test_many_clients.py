@@ -1,7 +1,5 @@
 """More connections than a node may open files: peers, probes and the disk still get theirs."""
 
-from __future__ import annotations
-
 import contextlib
 import selectors
 import socket

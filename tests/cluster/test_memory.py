@@ -1,7 +1,5 @@
 """Memory accounting: `used_memory` follows the live data, and `maxmemory` refuses no write that fits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Optional features of the system: a node and the tools work without each of them."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -3,8 +3,6 @@
 The default pipeline of redis-py is a transaction, so applications send transactions of thousands of calls.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 design/faults-of-a-node.md lists these files, and what happens to each.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

@@ -1,7 +1,5 @@
 """Pub/sub across three server processes, also with an unmodified redis-py."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

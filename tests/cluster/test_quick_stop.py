@@ -1,7 +1,5 @@
 """A stopping node leaves its keys to the operating system. To free them takes a second for each million."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

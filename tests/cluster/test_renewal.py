@@ -1,7 +1,5 @@
 """Certificates and secrets of real nodes change. `tests/guides/test_security.py` has the whole procedures."""
 
-from __future__ import annotations
-
 import ssl
 import urllib.request
 from pathlib import Path

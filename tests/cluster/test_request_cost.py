@@ -1,7 +1,5 @@
 """Cost of requests: their CPU time and memory must not grow, compared with the previous version."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

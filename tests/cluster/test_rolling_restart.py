@@ -1,7 +1,5 @@
 """The rolling restart and the upgrade of docs/upgrade.md, run verbatim under load."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """CONFIG SET on a running node: new values take effect without a restart."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Command-line tools: tools/venv with a fake Python, the comprehensive check and the benchmarks."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

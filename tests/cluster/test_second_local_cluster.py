@@ -1,7 +1,5 @@
 """The commands of a local cluster leave another cluster alone, and a refused start changes nothing."""
 
-from __future__ import annotations
-
 import json
 import socket
 from types import SimpleNamespace

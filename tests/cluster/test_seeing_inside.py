@@ -1,7 +1,5 @@
 """SLOWLOG, LATENCY, MONITOR and INFO statistics of a real node: they match the commands that ran."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """Starting a node: invalid settings, redis.conf, the listeners, and data that Redis has left."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shlex

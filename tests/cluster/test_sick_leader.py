@@ -1,7 +1,5 @@
 """A real leader that keeps standing still hands over, and one that only has much work does not."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Snapshots with real memory: they cost no key and no write, also in a container."""
 
-from __future__ import annotations
-
 import os
 import random
 import sys

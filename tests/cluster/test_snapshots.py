@@ -1,7 +1,5 @@
 """Snapshots, log trimming and follower catch-up, with real processes and disks under load."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import time

@@ -1,7 +1,5 @@
 """start_cluster.sh, run as a user runs it, in a temporary directory."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 `python -m tests.deploy.chart` writes the chart's values.schema.json and deploy/kubernetes/ironkv.yaml again.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Small Kubernetes API server: stores the objects that Helm creates, so that `lookup` finds them later."""
 
-from __future__ import annotations
-
 import json
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer

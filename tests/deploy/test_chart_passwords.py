@@ -1,7 +1,5 @@
 """The passwords of the chart's Secret reach a node unchanged, but for a final line break."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 

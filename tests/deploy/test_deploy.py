@@ -1,7 +1,5 @@
 """Files under deploy/: the node accepts their settings, and the tools of each format accept the files."""
 
-from __future__ import annotations
-
 import re
 import socket
 import subprocess

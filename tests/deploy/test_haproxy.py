@@ -1,7 +1,5 @@
 """deploy/haproxy/haproxy.cfg, run by the real haproxy in front of three nodes."""
 
-from __future__ import annotations
-
 import re
 import socket
 import subprocess

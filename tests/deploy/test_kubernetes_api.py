@@ -1,7 +1,5 @@
 """Helm chart with access to Kubernetes: what an upgrade keeps."""
 
-from __future__ import annotations
-
 import base64
 import copy
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Helm chart: the uploader of the archive, and its scheduled verification."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Helm chart: a rollout waits for 30 s after each pod, on every version of Kubernetes."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from http.client import HTTPConnection
 

@@ -1,7 +1,5 @@
 """Helm chart with shards: its objects, what an upgrade keeps, and the scripts of its jobs on real nodes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Settings of the Helm chart on real nodes: the cluster grows, and pods restart with empty volumes."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -4,8 +4,6 @@ The machines have a real systemd, and both versions are installed from their whe
 through a proxy all the time.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import tempfile

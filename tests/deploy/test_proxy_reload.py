@@ -1,7 +1,5 @@
 """`systemctl reload ironkv-proxy` under a real systemd, with the unit's sandbox."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

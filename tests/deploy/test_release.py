@@ -1,7 +1,5 @@
 """tools/release: the files that it builds work without a checkout."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Virtual nodes (`tests.node.virtual`) for the tests of features."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.features.session import Session

@@ -1,7 +1,5 @@
 """Session: a client of a virtual node that sends one command at a time, as `Oracle` does for Redis."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ironkv.admin.client.connection import encode

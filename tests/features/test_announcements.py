@@ -1,7 +1,5 @@
 """What clients can ask for to find the next leader: CLIENT CAPA redirect and CLIENT MAINT_NOTIFICATIONS."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.node.virtual import Maker

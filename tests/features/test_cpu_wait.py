@@ -1,7 +1,5 @@
 """The health checks tell a node that waits for a CPU core from one with a slow disk or network."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A request does not visit the thousands of clients that it does not concern (`bench.client_counts`)."""
 
-from __future__ import annotations
-
 import sys
 from types import FrameType
 from typing import Any

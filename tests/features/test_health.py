@@ -1,7 +1,5 @@
 """Facts for the judgment of health, in virtual time. tests/health/ has real clusters."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The console's list of the hottest keys."""
 
-from __future__ import annotations
-
 from tests.node.virtual import VirtualNode
 
 

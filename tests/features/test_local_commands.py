@@ -1,7 +1,5 @@
 """LOCAL commands: a feature serves each row of `commands.local`, and those of memory and scripts reply."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.server.feature import Feature

@@ -1,7 +1,5 @@
 """MONITOR compared with a real Redis: the same lines in the same order."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator

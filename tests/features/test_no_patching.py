@@ -4,8 +4,6 @@ A *part* is an object that lives as long as the node: the group, the server, eac
 hold. Records of one client or request are no parts. So SELECT may set `client.db_index`.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

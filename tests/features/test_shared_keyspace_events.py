@@ -1,7 +1,5 @@
 """CONFIG SET notify-keyspace-events goes through the log."""
 
-from __future__ import annotations
-
 from tests.node.virtual import Cluster, Maker
 
 SET = "CONFIG SET notify-keyspace-events"

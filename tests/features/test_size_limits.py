@@ -1,7 +1,5 @@
 """Users, libraries and cached scripts have limits in total."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

@@ -4,8 +4,6 @@ It needs atheris, which is not among the development tools: pip install 'atheris
 target are options of libFuzzer: https://llvm.org/docs/LibFuzzer.html#options
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Damaged bytes: hypothesis chooses where valid bytes are cut, flipped, repeated, or get a huge length."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

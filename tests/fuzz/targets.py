@@ -6,8 +6,6 @@ Random bytes would never pass the checksums of journal, snapshots and frames, so
 first. Checksums protect against accidents only: an attacker can compute them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import tempfile

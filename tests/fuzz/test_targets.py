@@ -1,7 +1,5 @@
 """Damaged and random bytes at every input raise only the expected errors."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

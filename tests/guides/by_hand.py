@@ -1,7 +1,5 @@
 """Steps that the guides give in words, without a command."""
 
-from __future__ import annotations
-
 import shlex
 import tempfile
 from pathlib import Path

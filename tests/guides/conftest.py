@@ -1,7 +1,5 @@
 """The cluster on which the remedies run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Each process has its own TLS files, as it would on its own machine. `Deployment.
 connection, because the open ones would survive any mistake in a procedure.
 """
 
-from __future__ import annotations
-
 import json
 import ssl
 import subprocess

@@ -4,8 +4,6 @@ python -m tests.guides.desk bucket HOST FILE   serves a bucket, and writes its c
 python -m tests.guides.desk console URL FILE   waits for three healthy nodes; FILE has the token
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A node whose snapshots fail at their last step, while its working directory has the file `FLAG`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

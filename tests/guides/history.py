@@ -5,8 +5,6 @@ name no other node, no node can replay the log from its beginning, and the snaps
 of a failed attempt.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The machines of the production guide, with the application, the old Redis and the health checks."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

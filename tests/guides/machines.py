@@ -12,8 +12,6 @@ are two kinds of machines:
 All machines run below one PID namespace, so the kernel kills all their processes when the test leaves it.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

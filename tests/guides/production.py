@@ -1,7 +1,5 @@
 """The settings that `ironkv init` gives a node, for tests that run all nodes on one machine."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Mapping
 

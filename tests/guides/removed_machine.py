@@ -3,8 +3,6 @@
 Arguments: a copy of that machine's /etc/ironkv, the port of the local proxy, and the hosts of the nodes.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import sys

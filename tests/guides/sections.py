@@ -7,8 +7,6 @@ A test names a command by its beginning, and gives its own values for the page's
 the page, so the test fails if the page shows a command that does not work.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A node whose wall clock is ahead while its working directory has the file `FLAG`."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -4,8 +4,6 @@ It reads the installed unit, and runs the unit's command with its user, environm
 For `Type=notify`, it returns when the service is ready. It does not apply the unit's sandbox.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import pwd

@@ -1,7 +1,5 @@
 """The sections of docs/members.md about new addresses and copies."""
 
-from __future__ import annotations
-
 import select
 import socket
 from contextlib import ExitStack

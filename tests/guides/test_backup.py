@@ -1,7 +1,5 @@
 """A backup as the input of the offline tools, and its restore into a running cluster (backup.md)."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

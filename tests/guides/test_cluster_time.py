@@ -1,7 +1,5 @@
 """The remedy of docs/repair.md for a cluster whose time is ahead."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import time

@@ -1,7 +1,5 @@
 """The remedies for a full disk in docs/repair.md, and the limit of planning.md, on small disks."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A new section of these guides needs a test in this folder."""
 
-from __future__ import annotations
-
 from itertools import takewhile
 from pathlib import Path
 

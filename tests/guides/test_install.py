@@ -1,7 +1,5 @@
 """`ironkv install` on one machine: what it refuses, and what a second run does."""
 
-from __future__ import annotations
-
 import json
 import re
 import tempfile

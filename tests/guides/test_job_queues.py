@@ -1,7 +1,5 @@
 """The commands of job-queues.md and the memory of a waiting job. tests/applications runs the settings."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The procedures of docs/members.md. Those about addresses are in `test_addresses`."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

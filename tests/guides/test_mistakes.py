@@ -1,7 +1,5 @@
 """The sections of undo.md and repair.md on a mistaken flush, replicas that differ, slowness and memory."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import threading

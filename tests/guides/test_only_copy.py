@@ -1,7 +1,5 @@
 """The section of docs/repair.md on a damaged only copy."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

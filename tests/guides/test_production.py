@@ -12,8 +12,6 @@ machine, Prometheus scrapes more often, and the test answers questions with `--y
 `GUIDE_STEPS=undo_a_flush,restart_all_nodes` runs only these steps of the week.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

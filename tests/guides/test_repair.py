@@ -1,7 +1,5 @@
 """The remedies of docs/repair.md for a cluster without shards."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """No password, secret or token reaches a file, a log or a metric, however a client or a stranger sends it."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import secrets

@@ -1,7 +1,5 @@
 """The procedures of security.md, on real processes and under load."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

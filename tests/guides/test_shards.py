@@ -1,7 +1,5 @@
 """The remedies for shards in their guide and in members.md, on two shards that each have a history."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The commands that `test_production.py` runs in production also work on the cluster of the tutorial."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Callable, Iterator

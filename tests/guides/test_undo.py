@@ -1,7 +1,5 @@
 """The undo from an archive (undo.md), also with the job queues of real libraries."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

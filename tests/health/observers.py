@@ -1,7 +1,5 @@
 """The ways in which an operator learns of a problem. Each is asked as the operator would ask it."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

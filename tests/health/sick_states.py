@@ -4,8 +4,6 @@ A row is a generator with the decorator `sick`. It starts what it needs, makes i
 which the observers ask. Behind the `yield`, it may follow the advice and check that this helps.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Checks whose sick state the tools cannot see, because they cannot log in at all nodes then."""
 
-from __future__ import annotations
-
 import hmac
 
 import pytest

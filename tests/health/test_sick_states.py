@@ -1,7 +1,5 @@
 """Doctor, status, console, /health and alerts report each state of `sick_states`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -4,8 +4,6 @@ It needs root, Debian 12, micromamba and Redis. It installs no package on the sy
 processes and mounts are in namespaces that disappear when it exits.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

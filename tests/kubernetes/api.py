@@ -1,7 +1,5 @@
 """Access to the Kubernetes of `machine`: its API, and a DNS server for its services."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

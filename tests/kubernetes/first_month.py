@@ -1,7 +1,5 @@
 """What a new user of the chart meets: mistakes in the values, a rollback, a restore and a migration."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

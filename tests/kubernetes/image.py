@@ -3,8 +3,6 @@
 In place of the base image, it holds this machine's Python and the few programs that the chart runs.
 """
 
-from __future__ import annotations
-
 import compileall
 import hashlib
 import io

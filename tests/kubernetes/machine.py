@@ -4,8 +4,6 @@ It changes nothing outside them: the control groups are read-only, and the globa
 the kubelet checks are hidden behind plain files. So memory limits and network policies have no effect here.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The steps of "On Kubernetes" in ironkv/modules/shards/README.md, while a client of Redis Cluster writes."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 import time

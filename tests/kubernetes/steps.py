@@ -1,7 +1,5 @@
 """The steps of docs/kubernetes.md, one after the other, while a client writes through the service."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -5,8 +5,6 @@ run needs Linux, iptables, a C compiler, the rights to mount file systems and to
 network namespaces, and the history of the repository. SIGUSR1 stops it early, and the final checks follow.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import signal

@@ -4,8 +4,6 @@ No write is sent again. After an error it may take effect at any later time, but
 can go on through the phases that allow errors, and still notices a lost write.
 """
 
-from __future__ import annotations
-
 import contextlib
 import heapq
 import math

@@ -5,8 +5,6 @@ mistake would test nothing. So the requests that prepare it must succeed, and it
 for their syntax or their permissions.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Iterable, Iterator

@@ -6,8 +6,6 @@ sends each to a new cluster. Requests that are crafted to exhaust time or memory
 To add a case, write a function with `@attack` and one sentence. It uses only the keys that `key` names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The careless client: it sends the cases of the table, and removes what each has left."""
 
-from __future__ import annotations
-
 import contextlib
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """What all forms of a run share: a cluster with every module, exact replies, and the checks at the end."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import re

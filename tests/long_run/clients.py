@@ -6,8 +6,6 @@ that nothing was done. After an unknown outcome, the key may have the old or the
 has shown the new one, only that.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -1,7 +1,5 @@
 """The nodes' wall clocks, and what a correction may cost a key. The machine's clock is never set."""
 
-from __future__ import annotations
-
 import mmap
 import sys
 from pathlib import Path

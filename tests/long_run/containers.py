@@ -5,8 +5,6 @@ by a MemoryError. A control group counts the pages in use, including those of th
 the kernel ends a process that takes too many.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """The control: the clients of the long run against Redis. A violation here is a fault of the run itself."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import subprocess

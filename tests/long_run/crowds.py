@@ -4,8 +4,6 @@ Each member of a crowd has a connection and a name of its own. After an error, a
 takes its place, so that a message which arrives late cannot be mistaken for the next one.
 """
 
-from __future__ import annotations
-
 import contextlib
 from abc import abstractmethod
 from collections.abc import Iterator, Sequence

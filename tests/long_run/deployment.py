@@ -1,7 +1,5 @@
 """The processes of a long run: nodes with TLS, users, little memory and small disks, and their proxies."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

@@ -1,7 +1,5 @@
 """The check that `ironkv doctor` is right: it names each problem that the run has caused, and no other."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

@@ -6,8 +6,6 @@ A kill also ends any leak of its process. So the first node of each shard is kil
 of the run, and the first proxy never. That node is still frozen, and leads in its turn.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

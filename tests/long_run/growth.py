@@ -14,8 +14,6 @@ For a program that is killed now and then, the rule finds only growth that survi
 leaks of the process itself, so `Trend.processes` says which kind a program is.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from statistics import median, quantiles
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The hosts of a run: their network, their names, and name servers that the run can make slow."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

@@ -8,8 +8,6 @@ order to unpack others.
 Each collection is a `ModelKey`, so the client knows the only correct reply to each write and each read.
 """
 
-from __future__ import annotations
-
 import time
 import zlib
 from collections.abc import Sequence

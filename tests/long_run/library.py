@@ -1,7 +1,5 @@
 """A process with a real client library. `programs` describes the protocol."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

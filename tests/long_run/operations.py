@@ -1,7 +1,5 @@
 """What operators and their hosts do in an ordinary month. No client of a proxy may notice any of it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import mmap

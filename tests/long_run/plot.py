@@ -1,7 +1,5 @@
 """The picture of a recording: latency, memory, open files and disk use over time, with the faults marked."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from math import ceil, log10

@@ -1,7 +1,5 @@
 """Job queues whose backlogs grow and drain. Each accepted job must be carried out once, with its payload."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import threading

@@ -3,8 +3,6 @@
 Each line is written at once, so a run that is killed can still be analysed and drawn.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

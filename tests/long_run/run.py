@@ -1,7 +1,5 @@
 """The phases of a long run."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import threading

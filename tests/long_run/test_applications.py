@@ -1,7 +1,5 @@
 """The checks of the ordinary month notice errors, lost jobs and keys that go early. No server runs here."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Iterator

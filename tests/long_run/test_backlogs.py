@@ -3,8 +3,6 @@
 The limits of time hold on two idle cores with 8 GB of available memory. Use `-s` to see the times.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import subprocess
@@ -17,7 +15,7 @@ from functools import partial
 from itertools import islice
 from operator import sub
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 import pytest
 
@@ -32,9 +30,9 @@ pytestmark = [pytest.mark.system, pytest.mark.nightly, pytest.mark.timeout(1_800
 
 PATIENCE_S: Final = 600
 
-Clearing: TypeAlias = Callable[[], None]
+type Clearing = Callable[[], None]
 """Sends the script, and checks its reply and its effects."""
-Backlog: TypeAlias = Callable[[int], Clearing]
+type Backlog = Callable[[int], Clearing]
 """Creates a backlog through a port."""
 
 

@@ -1,7 +1,5 @@
 """Careless requests end no node, in containers of 512 MB with default settings."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

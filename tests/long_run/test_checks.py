@@ -1,7 +1,5 @@
 """The checks of the long run notice what they are meant to notice. No node runs here."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 from typing import Any

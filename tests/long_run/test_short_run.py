@@ -1,7 +1,5 @@
 """A few minutes of the long run: every application, operation and phase, with small backlogs."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

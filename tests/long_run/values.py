@@ -6,18 +6,16 @@ key must hold and what each command must reply, and neither the data nor the che
 A Bloom filter cannot forget, and so keeps all its items, but has room for a thousand steps.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from abc import ABC, abstractmethod
 from collections import deque
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, Final, NamedTuple, TypeAlias
+from typing import Any, ClassVar, Final, NamedTuple
 
 from ironkv.admin.client.connection import Argument
 
-Command: TypeAlias = list[Argument]
+type Command = list[Argument]
 
 FAR_DEADLINE_MS: Final = 4_000_000_000_000
 SHORT_LIFE_MS: Final = 2_000

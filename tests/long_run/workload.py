@@ -1,7 +1,5 @@
 """All applications of a run. They are the same for IronKV and for Redis."""
 
-from __future__ import annotations
-
 import argparse
 import threading
 from collections.abc import Iterator

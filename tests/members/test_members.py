@@ -1,7 +1,5 @@
 """Membership changes: nodes join, leave and are replaced under load, with real processes and disks."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import time

@@ -1,7 +1,5 @@
 """The core works without each module, and refuses data that needs a missing one."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

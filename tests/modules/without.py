@@ -4,8 +4,6 @@ The registries are filled at import, so such a build needs a process of its own.
 no file of an omitted module can be imported there.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Command that plants known bugs in copies of the tree and runs the tests. See `--help`."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -1,7 +1,5 @@
 """A planted bug, and the search for all of them. Each is a likely mistake, or was found in another system."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from pathlib import Path
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 Otherwise only a run of `./tools/mutate` would show a stale bug.
 """
 
-from __future__ import annotations
-
 import pytest
 from lupa import lua51
 

@@ -1,7 +1,5 @@
 """Comparison with Redis: runs the same client commands on a virtual node and on a real Redis."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import time

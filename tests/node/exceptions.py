@@ -1,7 +1,5 @@
 """Exceptions at any place of a node's code, as a bug or a lack of memory would raise them."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import sys

@@ -1,7 +1,5 @@
 """Marked requests: they crash or stall whichever node runs them, as a bug or a very slow command would."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

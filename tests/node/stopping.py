@@ -1,7 +1,5 @@
 """SIGTERM for a virtual node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.node.virtual import OpenNode

@@ -1,7 +1,5 @@
 """A node that starts at a new address: one that was moved continues, and a copy dials nobody."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

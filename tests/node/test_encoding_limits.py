@@ -3,8 +3,6 @@
 They can be set, and are equal on all replicas.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The list of features and gates."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.node.node import ALL_GATES

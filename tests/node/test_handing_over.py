@@ -1,7 +1,5 @@
 """RAFT TRANSFER: new writes wait for the next leader, and earlier ones are not refused."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import encode

@@ -1,7 +1,5 @@
 """Deadlines of hash fields on nodes: followers, new leaders, scripts, transactions, and idle clusters."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import encode

@@ -1,7 +1,5 @@
 """How long a new node keeps asking to join."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -3,8 +3,6 @@
 The places are the leader, a follower that forwards, transactions and scripts.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import encode

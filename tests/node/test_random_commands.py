@@ -5,8 +5,6 @@ check each reply. This one finds combinations that no test lists: a slow command
 stopped the leader.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from random import Random

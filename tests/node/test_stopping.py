@@ -1,7 +1,5 @@
 """The end of a node."""
 
-from __future__ import annotations
-
 from tests.node.virtual import Maker
 
 

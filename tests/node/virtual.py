@@ -7,8 +7,6 @@ Nothing happens until the test allows it: `deliver` hands over frames, `finish` 
 `advance` lets time pass. `settle` runs everything that needs no time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random
@@ -24,7 +22,7 @@ from math import inf
 from pathlib import Path
 from queue import SimpleQueue
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 from unittest import mock
 
 import hiredis
@@ -58,9 +56,6 @@ FRAME_MAX = 1 << 30
 MEMORY = Path("/dev/shm")
 MEMORY_MIN = 2 << 30
 """Free bytes of the file system in memory above which the nodes use it."""
-
-
-T = TypeVar("T")
 
 
 class Loop:
@@ -257,7 +252,7 @@ class VirtualNode(OpenNode):
         else:
             self.scheduler.run_from_thread(lambda: done(None))
 
-    def run_in_thread(self, work: Callable[[], T], done: Callable[[T], None]) -> None:
+    def run_in_thread[T](self, work: Callable[[], T], done: Callable[[T], None]) -> None:
         """Run a script's thread, which completes after `script_ms`."""
         self.loop.call_later(self.script_ms / 1000, self.guard, lambda: done(work()))
 

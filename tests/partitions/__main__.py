@@ -4,8 +4,6 @@ It needs Linux, iptables, and the rights to make network namespaces and to mount
 the faults early, and the final checks still follow.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import signal

@@ -4,8 +4,6 @@ No check depends on a duration, so an overloaded machine causes no violation. A 
 After an unknown outcome it may take effect at any later time, but at most once.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

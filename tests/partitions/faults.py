@@ -1,7 +1,5 @@
 """The kills and freezes of the long run, with partitions and restarts of a proxy instead of full disks."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import time

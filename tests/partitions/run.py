@@ -1,7 +1,5 @@
 """The stages of one run with partitions."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """Virtual nodes with a proxy in front of them."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.node.conftest import make_cluster  # noqa: F401

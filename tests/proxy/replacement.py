@@ -1,7 +1,5 @@
 """The replacement of a proxy in virtual time: all but the Unix socket between the two processes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

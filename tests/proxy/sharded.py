@@ -1,7 +1,5 @@
 """A real proxy in front of shards of virtual nodes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.modules.shards.node.virtual import Shard, Shards

@@ -1,7 +1,5 @@
 """Connections in memory between two asyncio protocols, for virtual nodes and for the simulation."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any

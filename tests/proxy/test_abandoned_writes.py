@@ -1,7 +1,5 @@
 """The proxy counts clients that leave with a write in flight, and the doctor explains that."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.diagnosis import proxy_checks

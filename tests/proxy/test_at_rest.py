@@ -1,7 +1,5 @@
 """A client at rest has its ordinary requests sent immediately, and its replies passed on without a look."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import encode

@@ -1,7 +1,5 @@
 """A former leader finishes a large reply to a write, through a proxy or a follower, unless it is silent."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.node.stopping import VirtualStop

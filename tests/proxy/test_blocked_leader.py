@@ -1,7 +1,5 @@
 """A leader that applies a long entry answers nobody. That is an outage, so no failover timeout runs."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

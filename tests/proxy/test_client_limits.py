@@ -1,7 +1,5 @@
 """The nodes' settings about clients hold for the clients of the proxy, too."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import encode

@@ -1,7 +1,5 @@
 """A connection through the proxy behaves like one to a standalone master, and keeps its state."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

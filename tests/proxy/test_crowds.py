@@ -1,7 +1,5 @@
 """Many clients together exceed the memory limit of a proxy or a node. Those that read stay connected."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import encode

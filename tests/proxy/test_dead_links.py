@@ -1,7 +1,5 @@
 """A link that no longer delivers its requests is replaced, although the leader answers all polls."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.proxy.cluster import link

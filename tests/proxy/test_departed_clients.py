@@ -1,7 +1,5 @@
 """The proxy frees the clients that have left, although each of them is a cycle of references."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """With shards, no row of the command table works only until its keys move (docs/proxy.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

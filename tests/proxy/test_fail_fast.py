@@ -1,7 +1,5 @@
 """In an outage, the proxy's fail-fast port refuses each request that would wait and has had no effect."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """An exception in one write costs the other clients only a pause, through the proxy and at any node."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.state.commands.lists import lists

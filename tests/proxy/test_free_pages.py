@@ -1,7 +1,5 @@
 """A proxy returns the memory of large requests to the system."""
 
-from __future__ import annotations
-
 import mmap
 import platform
 from pathlib import Path

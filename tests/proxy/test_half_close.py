@@ -1,7 +1,5 @@
 """Clients that close their sending side, and replies that read like refusals."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.errors import UNKNOWN

@@ -1,7 +1,5 @@
 """A proxy passes its clients to the proxy that replaces it."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -1,7 +1,5 @@
 """Real proxies pass their clients, with `--replace` and in a reload under systemd."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The proxy ends the wait of a blocked pop without losing a reply that the cluster does not store."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.proxy.cluster import leader_tracker

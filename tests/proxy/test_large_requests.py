@@ -1,7 +1,5 @@
 """A request that is too large gets an error at its header, and the proxy holds a large one only once."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Iterator
 from typing import Any

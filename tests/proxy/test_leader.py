@@ -1,7 +1,5 @@
 """The proxy finds the leader of its own cluster."""
 
-from __future__ import annotations
-
 from itertools import cycle
 from typing import Any
 from unittest import mock

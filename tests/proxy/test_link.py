@@ -1,7 +1,5 @@
 """The proxy encodes requests as any client does."""
 
-from __future__ import annotations
-
 from ironkv.admin.client import connection
 from ironkv.proxy.cluster.link import encode
 

@@ -3,8 +3,6 @@
 Most tests run through the proxy, at a follower, and at the leader.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.request_rules.outage import FAILOVER_S

@@ -1,7 +1,5 @@
 """Slow clients cannot exhaust the proxy's memory."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import encode

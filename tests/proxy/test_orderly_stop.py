@@ -1,7 +1,5 @@
 """An orderly stop or a transfer costs no request, at a leader, at a follower and through the proxy."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

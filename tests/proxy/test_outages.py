@@ -3,8 +3,6 @@
 Most tests run through the proxy, at a follower, and at the leader, whose two peers then crash.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A proxy serves the cluster that it was started for and that cluster's descendants, but no other."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import Client

@@ -1,7 +1,5 @@
 """Pairs of mechanisms that the simulations cannot have at once, or only rarely (design/testing.md)."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """`ironkv proxy` as a process, in front of a real node: its ports, TLS and signals."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

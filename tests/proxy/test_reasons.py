@@ -1,7 +1,5 @@
 """The reason of a failed connection reaches the client, the log and the doctor."""
 
-from __future__ import annotations
-
 import ssl
 
 import pytest

@@ -1,7 +1,5 @@
 """The rules of `request_rules.refusals`: each command, with each reason, on each way to the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass

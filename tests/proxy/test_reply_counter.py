@@ -1,7 +1,5 @@
 """A chunk is passed on as it is only if it consists of whole replies, without errors or pushes."""
 
-from __future__ import annotations
-
 from ironkv.proxy.client.reply_counter import ReplyCounter
 from tests.resp.test_spans import REPLIES
 

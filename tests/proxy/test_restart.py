@@ -1,7 +1,5 @@
 """Real proxies: a restart keeps the ports open, and the nodes know which proxies run."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

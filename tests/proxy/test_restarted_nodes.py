@@ -1,7 +1,5 @@
 """Nodes that restart keep the proxy's subscribers, unless their data has gone back in time."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A connection is restored as a whole, whatever the next leader refuses for a while or for good."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

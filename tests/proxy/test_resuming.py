@@ -1,7 +1,5 @@
 """A subscriber whose link is lost gets each message once and in order, or its connection is closed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The proxy does not send a request that costs two leaders to a third (`request_rules.retry_limit`)."""
 
-from __future__ import annotations
-
 import logging
 import re
 from typing import Any

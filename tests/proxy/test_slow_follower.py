@@ -1,7 +1,5 @@
 """Writes wait for the SUBSCRIBE requests of a proxy's other clients, but not for a slow follower."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.proxy.test_subscriptions import counts, links_at

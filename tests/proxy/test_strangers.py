@@ -1,7 +1,5 @@
 """What a client without a login can ask of a node or a proxy, and what that client costs."""
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A subscriber of a real proxy, while each node in turn is killed, stopped or frozen, or hands over."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from itertools import product

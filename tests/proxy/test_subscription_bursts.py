@@ -1,7 +1,5 @@
 """A burst of SUBSCRIBE or UNSUBSCRIBE requests takes few round trips, and has the replies of a node."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """A watch that goes through a failover tells the databases apart."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.proxy.virtual import Application, VirtualProxy

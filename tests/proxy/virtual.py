@@ -1,7 +1,5 @@
 """A real proxy in front of virtual nodes (`tests.node.virtual`), in their virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

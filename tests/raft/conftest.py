@@ -1,7 +1,5 @@
 """Option `--rewrite`: writes the traces of the scenarios again, so that a diff shows what has changed."""
 
-from __future__ import annotations
-
 import pytest
 
 

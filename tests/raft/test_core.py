@@ -1,7 +1,5 @@
 """Tests of the Raft core that are clearer as plain calls than as scenarios."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The log: its tail in memory, the journal behind it, and which entries a finished write makes durable."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

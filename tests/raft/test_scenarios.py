@@ -5,8 +5,6 @@ they leave. The commands are the methods `do_…` of `World` (world.py). `pytest
 the traces.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

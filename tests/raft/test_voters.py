@@ -1,7 +1,5 @@
 """Majorities, and how the votes of recovering nodes count."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.raft.voters import Voters, majority, majority_index

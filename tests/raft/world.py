@@ -10,8 +10,6 @@ for 106.25 ms, node 2 for 118.75, node 3 for 131.25 …, so node 1 is the first 
 In traces, `recovering` marks a node that has an empty directory and has not caught up yet.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 from dataclasses import replace

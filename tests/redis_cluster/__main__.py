@@ -1,7 +1,5 @@
 """Long comparison with a Redis Cluster: python -m tests.redis_cluster [--seed N] [--cases N] [NAME ...]."""
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

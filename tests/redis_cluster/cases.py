@@ -1,7 +1,5 @@
 """Cases: a request for a row, the slots of its keys, what it is wrapped in, and the node that gets it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 from random import Random

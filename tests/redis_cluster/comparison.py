@@ -1,7 +1,5 @@
 """Comparison: runs cases on both clusters, from the same keys, and collects the unexplained differences."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Intended differences from Redis Cluster. Each is named by its first words in the shards' README."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The two clusters, behind one interface."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Iterator, Sequence

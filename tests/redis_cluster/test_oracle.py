@@ -1,7 +1,5 @@
 """The short comparison with a Redis Cluster, and the tools and libraries that need real shards."""
 
-from __future__ import annotations
-
 import io
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What only real nodes show: TLS ports, a process that loads its state, and the scan of valkey-glide."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from pathlib import Path

@@ -3,8 +3,6 @@
 Each message is msgpack for a call of a method of `Replica`, such as ["apply", data], and gets a reply.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -7,8 +7,6 @@ state.
 More examples: `IRONKV_EXAMPLES=500 pytest tests/replicas`.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

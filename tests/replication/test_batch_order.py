@@ -1,7 +1,5 @@
 """Order of batches: nothing joins or overtakes a batch once something was computed from it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Batches: clients that wait for replies share one full entry."""
 
-from __future__ import annotations
-
 from heapq import heappop
 
 from tests.node.virtual import Client, Cluster, Maker, VirtualNode

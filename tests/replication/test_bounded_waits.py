@@ -1,7 +1,5 @@
 """Requests that cannot be served get an error with the true cause, although a leader is known."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.errors import OutOfSpace

@@ -1,7 +1,5 @@
 """The commit index reaches the disk when writes pause, so that the offline tools know it after a crash."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """Replica comparison: a node whose digest differs stops serving its state and fetches it again."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

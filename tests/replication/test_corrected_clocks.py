@@ -1,7 +1,5 @@
 """What clients see after the clocks of the machines were set forward or back."""
 
-from __future__ import annotations
-
 import json
 from importlib.resources import files
 

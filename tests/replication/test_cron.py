@@ -1,7 +1,5 @@
 """Cron: its turns and the pauses that it reports, on a virtual event loop."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Afterwards the node has every entry, its term and its vote; or it stops; or it r
 Neither a second start nor an offline tool makes a directory that has lost something pass for complete.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import random

@@ -1,7 +1,5 @@
 """Files that somebody deletes or moves while the node runs: the copy in memory may be the last one."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

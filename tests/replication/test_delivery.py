@@ -1,7 +1,5 @@
 """A leader whose entries do not reach a majority steps down, and one that is only slow stays."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 

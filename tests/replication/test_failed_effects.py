@@ -1,7 +1,5 @@
 """Failed effects: no node stops, and a replica that meets one serves nothing until a majority agrees."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

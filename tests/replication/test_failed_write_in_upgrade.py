@@ -1,7 +1,5 @@
 """A write that fails only in the new version: the advice keeps what the old leader has applied."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Mixed versions in one cluster: no member applies or skips a command that it does not know."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.errors import FatalError

@@ -1,7 +1,5 @@
 """Disks that another program has filled: what a single server and a cluster still serve, and say."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from random import Random

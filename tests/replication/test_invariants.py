@@ -1,7 +1,5 @@
 """Assertions in production: broken bookkeeping stops one node before it writes, and no input can do that."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import subprocess

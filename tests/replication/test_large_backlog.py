@@ -1,7 +1,5 @@
 """A node serves its sockets and timers while it applies many large entries, as those of a migration."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.replication import driver

@@ -1,7 +1,5 @@
 """A leader whose process lives: it stays in office during a write, but not if it is stopped or only reads."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.node.virtual import Cluster, VirtualNode

@@ -1,7 +1,5 @@
 """Linearizable reads: never stale, whatever the network, the process or the clocks do."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A disk loses a whole page of an LMDB file: the daily check must not crash the node that has the data."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

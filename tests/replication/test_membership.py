@@ -1,7 +1,5 @@
 """Membership requests, and the behaviour of removed nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.errors import FatalError

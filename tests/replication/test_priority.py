@@ -1,7 +1,5 @@
 """`raft.priority`: when the leader hands over to a preferred node, and when it does not."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.replication.leadership import automatic_transfer

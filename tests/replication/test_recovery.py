@@ -3,8 +3,6 @@
 Digests must be equal at equal indexes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

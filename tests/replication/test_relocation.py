@@ -1,7 +1,5 @@
 """All addresses change. Here a frame arrives only if its sender dials the receiver's present address."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Work that a restart repeats: small but slow entries make a snapshot due."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.state.keyspace.keyspace import Keyspace

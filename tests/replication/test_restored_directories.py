@@ -1,7 +1,5 @@
 """Nodes that start from the directories of `ironkv restore`, `recover` or `import`."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterable
 

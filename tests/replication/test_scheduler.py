@@ -1,7 +1,5 @@
 """Scheduler with a real event loop and real threads."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

@@ -1,7 +1,5 @@
 """Damage to the files of a running node: whoever finds it, the node repairs it from memory."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import random

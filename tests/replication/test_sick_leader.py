@@ -1,7 +1,5 @@
 """A leader that keeps standing still, or whose disk is full, hands over. A busy one does not."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.replication.leadership import automatic_transfer

@@ -1,7 +1,5 @@
 """Nodes that hold different forms of an entry never both serve (`replication.divergence.skip_check`)."""
 
-from __future__ import annotations
-
 import random
 import shutil
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Slow disks: only the leader's, or those of all nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

@@ -1,7 +1,5 @@
 """Slow followers, while clients continue to write."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 

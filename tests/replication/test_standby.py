@@ -1,7 +1,5 @@
 """A standby: a member that stays a learner, behind a slow link that breaks."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import info, maps

@@ -1,7 +1,5 @@
 """Cases that no other test covered, as planted bugs showed (`tests/mutation`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

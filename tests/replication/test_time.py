@@ -1,7 +1,5 @@
 """Cluster time as clients see it, with wrong clocks and leader changes."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import encode

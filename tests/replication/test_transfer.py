@@ -3,8 +3,6 @@
 The link loses and repeats messages, and breaks.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The undo point in virtual time: what a node keeps after a flush, for how long, and when it gives way."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

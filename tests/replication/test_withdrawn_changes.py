@@ -1,7 +1,5 @@
 """A change of members whose client has left does not happen, unless it is in the log already."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Commands of the node in a transaction run while an entry is half applied. Nothing may keep that state."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.features.scripts.test_scripts import send_script

@@ -1,7 +1,5 @@
 """Write pacing in virtual time: overwrites wait for slow snapshots, and real growth is still refused."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import count
 from random import Random

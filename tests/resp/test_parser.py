@@ -1,7 +1,5 @@
 """Request parser: any split of the bytes gives the same requests, and hostile input is refused."""
 
-from __future__ import annotations
-
 import itertools
 import tracemalloc
 

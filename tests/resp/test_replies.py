@@ -1,7 +1,5 @@
 """Reply encoding: every type in both protocols, and numbers as Redis prints them."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

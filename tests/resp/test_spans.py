@@ -1,7 +1,5 @@
 """The splitter finds the same replies however the bytes are divided."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

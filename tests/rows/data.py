@@ -1,7 +1,5 @@
 """Values for generated requests. The elements of a collection are the numbers from 1 on."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from random import Random

@@ -1,7 +1,5 @@
 """Calls of the hooks of a row, without a node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 

@@ -4,8 +4,6 @@ The syntax has the notation of Redis's command pages (`tests.state.commands.synt
 name of its argument, so that most requests get past the parser and meet the values of `data`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from random import Random

@@ -1,7 +1,5 @@
 """Requests through the loop of a node, beside blocked, tracked, watching and restricted clients."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

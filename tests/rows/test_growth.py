@@ -1,7 +1,5 @@
 """A write that admission does not charge for memory cannot enlarge the keys that it names."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

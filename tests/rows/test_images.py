@@ -4,8 +4,6 @@ A trial measures a write, but not what its result costs later. A string takes me
 references it has. An image repeats the string for each of them, and a load makes as many copies.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 import time

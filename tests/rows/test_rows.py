@@ -1,7 +1,5 @@
 """Every row handles any request. The seeds are fixed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Command that runs the serial oracle on real nodes, round after round. See `--help`."""
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import random

@@ -8,8 +8,6 @@ No other type is ever stored at these keys, because the model could not tell a s
 `tests.modules.json` judges nested documents and the details of each command.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.serial.grammar import templates

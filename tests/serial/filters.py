@@ -5,8 +5,6 @@ That string lists the items, so the model has no false positives. Neither have t
 are only a few items and two layouts. `test_serial.py` checks that for every combination.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.serial.grammar import templates

@@ -7,15 +7,13 @@ A template has WORDS, slots (`SLOTS`), `[optional | parts]`, `(one | of)` and `{
 command repeats and mixes its options, and may lose a word or get a wrong one.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from itertools import count
 from random import Random
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
-Args: TypeAlias = list[bytes]
+type Args = list[bytes]
 
 
 class Soon(bytes):
@@ -169,7 +167,7 @@ class _Group(NamedTuple):
     ways: list[list[str | _Group]]
 
 
-Template: TypeAlias = list[str | _Group]
+type Template = list[str | _Group]
 
 
 def templates(text: str) -> list[Template]:

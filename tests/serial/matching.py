@@ -1,7 +1,5 @@
 """The writes of the committed log, each with the operation that it comes from."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

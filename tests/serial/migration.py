@@ -1,7 +1,5 @@
 """Model of IRONKV FOLLOW, which Redis does not have, for a source without keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

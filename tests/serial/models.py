@@ -1,7 +1,5 @@
 """Models in Lua that stand in for the commands of modules, which the oracle's Redis lacks."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.serial import documents, filters

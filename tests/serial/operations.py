@@ -1,13 +1,11 @@
 """What a client has sent, and what it was told."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from math import inf
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from tests.serial.grammar import Args
 from tests.state.commands.wire import ErrorReply
@@ -46,7 +44,7 @@ class Script(NamedTuple):
     calls: list[Args]
 
 
-Part: TypeAlias = Args | Script
+type Part = Args | Script
 
 
 class Kind(Enum):

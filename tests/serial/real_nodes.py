@@ -1,7 +1,5 @@
 """The serial oracle on three real nodes, which are killed and stopped while the clients work."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

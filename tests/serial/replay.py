@@ -6,8 +6,6 @@ request, and the first write that was sent after its reply. One of these replies
 may lie before another one that had ended when it began. That is linearizability, for the order of the log.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import time

@@ -3,8 +3,6 @@
 The intended differences are those of `tests.state.commands.compare`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple

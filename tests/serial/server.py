@@ -1,7 +1,5 @@
 """The redis-server that replays logs."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """The serial oracle: it accepts only what one Redis could do, and finds nothing on real nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import combinations, count, pairwise
 from pathlib import Path

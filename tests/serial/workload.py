@@ -5,8 +5,6 @@ therefore sent only if their order is certain, and if it is clear which of them 
 transaction or script that writes also assigns a mark.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from itertools import count

@@ -1,7 +1,5 @@
 """Long reads without waiting for them: the signal of a blocked event loop, at a chosen step of a read."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Costly writes without waiting for them: handlers that take virtual time or memory on the leader's draft."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.resp.replies import Reply

@@ -4,8 +4,6 @@ Processor time varies by more than 15 % between runs on a shared machine, while 
 It tells most of the cost: each call touches code and data that are rarely in the processor's caches.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Command statistics: which times are measured, which are shares, and which commands the slow log names."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The leader decodes the payload of a RESTORE once, and still stores what the followers store."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest import mock
 

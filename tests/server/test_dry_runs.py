@@ -1,7 +1,5 @@
 """Trials: a write that hangs, fails or fills the memory on the leader's draft is never logged."""
 
-from __future__ import annotations
-
 import logging
 import sys
 import threading

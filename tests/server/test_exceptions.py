@@ -1,7 +1,5 @@
 """An exception before a request is submitted is its reply. Any other makes the node ask for a restart."""
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable, Iterator

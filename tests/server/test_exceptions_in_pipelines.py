@@ -1,7 +1,5 @@
 """Whatever an executor has begun before an exception, each reply is true, and belongs to its request."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from itertools import count

@@ -3,8 +3,6 @@
 The cluster keeps its leader, its memory stays bounded, and other clients get their replies.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import socket

@@ -1,7 +1,5 @@
 """A write on a draft may be ended at any line, and then has changed nothing in the keyspace below."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections import Counter

@@ -3,8 +3,6 @@
 The requests are generated, so a new command is tested without further work if one of `TAILS` suits it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from dis import get_instructions

@@ -1,7 +1,5 @@
 """Long reads: a node ends them with an error, in whichever way they run, and everything else goes on."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Long strings: no command can tell an edited string from plain bytes, and no node copies one unnoticed."""
 
-from __future__ import annotations
-
 import ctypes
 import tracemalloc
 from collections.abc import Iterator

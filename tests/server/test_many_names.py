@@ -1,7 +1,5 @@
 """Requests whose names stay on the node, or are compared with each other: memory and time are bounded."""
 
-from __future__ import annotations
-
 import gc
 import re
 import weakref

@@ -1,7 +1,5 @@
 """Very many plain writes: their memory counts, and their time does not."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

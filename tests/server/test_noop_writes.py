@@ -1,7 +1,5 @@
 """No-op writes: answered like reads, not logged, and never answered from a stale state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Pipelines: replies arrive in request order, even if some requests wait for writes or reads."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.state.commands.table import TABLE

@@ -3,8 +3,6 @@
 Memory stays bounded, and all requests continue in order afterwards.
 """
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

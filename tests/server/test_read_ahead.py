@@ -1,7 +1,5 @@
 """Clients that send a whole pipeline before they read: the node keeps receiving, within its limits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """ReadIndex rounds of a leader without a lease: what waits for them, and how many there are."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.replication.reads.read_index import GATHER_FROM, GATHER_S

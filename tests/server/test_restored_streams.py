@@ -1,7 +1,5 @@
 """RESTORE keeps a stream out of the log if no command could read its entries."""
 
-from __future__ import annotations
-
 from ironkv.state.rdb.formats import listpack, writer
 from ironkv.state.rdb.formats.checksum import crc64
 from tests.node.virtual import Maker

@@ -1,7 +1,5 @@
 """Where features extend the server: extension points, steps and their wrappers, and observers of replies."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.node.features import WRAPPERS

@@ -1,7 +1,5 @@
 """The shortcut must do what the request loop does, whatever the state of the client and of the node."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Everyday writes run once. The same commands keep their trial for a large value, count or offset."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

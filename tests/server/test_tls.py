@@ -1,7 +1,5 @@
 """TLS on the client port of a real node and between nodes. The tests make the certificates."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

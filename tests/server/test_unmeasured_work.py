@@ -3,8 +3,6 @@
 None of it may grow with the product of two numbers that clients choose.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 from unittest import mock

@@ -1,7 +1,5 @@
 """Ways into the log: every item has a bounded size and is charged, whatever submits it."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 from collections.abc import Iterator

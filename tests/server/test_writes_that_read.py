@@ -1,7 +1,5 @@
 """SORT and GEORADIUS without STORE: answered like reads, under their own names, and never from stale data."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

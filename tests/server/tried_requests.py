@@ -1,7 +1,5 @@
 """A valid request for each row that the leader tries, with the writes that prepare its keys."""
 
-from __future__ import annotations
-
 from functools import cache
 from itertools import chain
 from typing import Final, NamedTuple

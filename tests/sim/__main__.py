@@ -1,7 +1,5 @@
 """python -m tests.sim SEED [--trace]: replay one run. python -m tests.sim FIRST LAST: run many seeds."""
 
-from __future__ import annotations
-
 import sys
 import time
 import traceback

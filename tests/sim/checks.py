@@ -4,8 +4,6 @@ The checks examine the messages that leave a node and the contents of its disk. 
 own state, so they also find a core whose state is wrong.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, NamedTuple
 

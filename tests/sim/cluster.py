@@ -1,7 +1,5 @@
 """The event queue, a network that may fail, and the faults of the nodes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from heapq import heappop, heappush

@@ -1,7 +1,5 @@
 """Messages and entries as lines of a trace."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ironkv.raft.configuration import Configuration

@@ -1,7 +1,5 @@
 """A simulated disk, which loses unsynced writes in a crash."""
 
-from __future__ import annotations
-
 from ironkv.raft.config import HardState
 from ironkv.raft.configuration import Configuration
 from ironkv.raft.messages import Entry, EntryKind, Persist

@@ -1,7 +1,5 @@
 """The faults of one run: their kinds and rates."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ Both simulations compare it with the keyspace after every entry. So a change tha
 the seed, whether it comes from a command, a flush, a snapshot, a refetch or a move.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Container, Iterator

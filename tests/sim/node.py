@@ -1,7 +1,5 @@
 """A simulated node: a real Raft core with a clock, a disk with journal and snapshots, and clients."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Simulated runs of shards (`tests.sim.shards`) with fixed seeds. The nightly run tries new ones."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

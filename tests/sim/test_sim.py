@@ -1,7 +1,5 @@
 """Simulated runs with fixed seeds; the nightly run has new ones. See the docstring of the package."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Simulated runs of whole nodes (`tests.sim.whole`) with fixed seeds. The nightly run tries new ones."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

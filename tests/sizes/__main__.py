@@ -4,8 +4,6 @@ The exit status is 1 if a node crashes or stalls, or a limit is missed. Measurin
 machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import sys

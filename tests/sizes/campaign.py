@@ -4,8 +4,6 @@ The first shard has one node, and the second one has three. Each node has 512 MB
 `maxmemory` of 192 MB. A stage raises AssertionError if a node exits, or if the key is not what it was.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

@@ -1,7 +1,5 @@
 """Kinds of large keys: the commands that make one grow, and the reads whose replies stand for it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any, Final, NamedTuple

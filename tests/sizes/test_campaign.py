@@ -1,7 +1,5 @@
 """The campaign with a key of a few pieces. `python -m tests.sizes` is the large version."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

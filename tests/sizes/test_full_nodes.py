@@ -3,8 +3,6 @@
 The cases without `maxmemory` show that garbage and snapshots give way even beyond half of the memory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A cache in containers of 512 MB refuses no write when the sizes of its values change, and change back."""
 
-from __future__ import annotations
-
 import random
 import sys
 from contextlib import ExitStack

@@ -54,8 +54,6 @@ early-write
     node1/ to node3/    a cluster of 0.4.0 whose log has `HSET hash a 1` before its first feature level
 """
 
-from __future__ import annotations
-
 import re
 import tarfile
 from pathlib import Path

@@ -5,17 +5,15 @@ because a later version may change those. The data sets store this result, so a 
 result for their data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from hashlib import sha1
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from ironkv.admin.client.connection import ErrorReply
 from tests.stability.writes import SEARCH
 
-Call: TypeAlias = Callable[..., Any]
+type Call = Callable[..., Any]
 """Function that sends one command, whose arguments are bytes, and returns the reply in RESP2."""
 
 DATABASES: Final = 16

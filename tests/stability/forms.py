@@ -4,8 +4,6 @@ A handler often has code of its own for one element, for the last element, for a
 option. `chosen` names such cases, and `drawn` adds random requests from the syntax of each command.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from functools import cache

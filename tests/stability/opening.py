@@ -1,7 +1,5 @@
 """Opens recorded data as a user would: starts nodes on it, or restores it."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The package's docstring says what the recordings contain.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tarfile

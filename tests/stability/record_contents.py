@@ -1,7 +1,5 @@
 """Writes the files of a recording `contents-VERSION`, with the nodes and the tools of this version."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

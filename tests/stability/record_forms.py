@@ -1,7 +1,5 @@
 """Writes the files of a recording `forms-VERSION`, with a node of any version since 0.4.0."""
 
-from __future__ import annotations
-
 import time
 from itertools import chain
 from pathlib import Path

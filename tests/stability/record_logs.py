@@ -1,7 +1,5 @@
 """Writes the files of a recording `logs-VERSION`, with the nodes and the tools of any version."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -4,8 +4,6 @@
 it imports only names that every version since 0.4.0 has, and nothing from `tests`.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The directories, backups and archives of the versions 0.3.0 to 0.10.0 give the digests that they had."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The nodes run in virtual time, which begins a minute after the recording. So today's date does not matter.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 from pathlib import Path

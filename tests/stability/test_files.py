@@ -1,7 +1,5 @@
 """Each file of a data directory has a format version, or may be deleted (design/data-format.md)."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

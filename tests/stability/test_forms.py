@@ -4,8 +4,6 @@ If this fails, a handler gives another reply or another state than before. Old l
 data, so the change needs a new feature level (design/recipes.md#add-a-command).
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

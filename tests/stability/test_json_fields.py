@@ -6,8 +6,6 @@ only a rare case has, such as an entry that `ironkv skip` finds, is left to the 
 none. A new subcommand with `--json` must be run here, and recorded.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import tempfile

@@ -4,14 +4,12 @@ If a test of the results fails, a handler gives another reply or another state t
 then rebuild other data, so the change needs a new feature level (design/recipes.md#add-a-command).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import cache
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import pytest
 
@@ -37,7 +35,7 @@ from tests.stability.writes import SEARCH
 
 pytestmark = pytest.mark.system
 
-Recorded: TypeAlias = Callable[[str], Path]
+type Recorded = Callable[[str], Path]
 VERSIONS: Final = versions_of("logs")
 REPLAYED: Final = versions_of("logs", since="0.4")
 COMPLETE: Final = versions_of("logs", since="0.10")

@@ -4,8 +4,6 @@ The names come from the generated pages of the reference, which `tests/test_docu
 `python -m tests.stability.test_names` adds the names of this version to `names.txt`. It removes none.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final

@@ -3,8 +3,6 @@
 The tests lower this version's feature level, so that the recording of 1.0.0rc1 is of a newer version.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A log of the feature levels 1 to 3 is left as it is, and opens after the error's advice is followed."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -4,8 +4,6 @@
 was renamed, removed or given another type, which needs a new format (`ironkv.proxy.client.passed_client`).
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

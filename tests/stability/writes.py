@@ -3,8 +3,6 @@
 The commands of shards and of a migration need more than one node, and are in `record_logs`.
 """
 
-from __future__ import annotations
-
 from hashlib import sha1
 from typing import Final
 

@@ -5,8 +5,6 @@ and a trial runs on forks. The requests here are random, on few keys and small n
 ends of blocks and the limits of encodings all the time.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import tracemalloc

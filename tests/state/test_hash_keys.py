@@ -1,7 +1,5 @@
 """No table of the state has a number as its key, because a client could choose numbers that collide."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from types import FunctionType, ModuleType

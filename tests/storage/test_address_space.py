@@ -1,7 +1,5 @@
 """A node and its tools work in a small address space, also on files that were written in a large one."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Asynchronous journal writes: durable, in order, and replaced by the thread where they are not possible."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Every commit meets the slow or failing disk of the chaos tests, and no failed one is acknowledged."""
 
-from __future__ import annotations
-
 import sys
 import time
 from pathlib import Path

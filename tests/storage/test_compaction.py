@@ -1,7 +1,5 @@
 """Snapshot policy: when a snapshot is due, and when a running one must hurry."""
 
-from __future__ import annotations
-
 from ironkv.config.settings import SnapshotSection
 from ironkv.storage.snapshots.policy import SnapshotPolicy
 from ironkv.storage.snapshots.store import Manifest

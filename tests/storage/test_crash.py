@@ -1,7 +1,5 @@
 """kill -9 during writes: durable writes survive, and the last write is there as a whole or not at all."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

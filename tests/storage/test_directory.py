@@ -1,7 +1,5 @@
 """Data directory: it belongs to one process, one node and one cluster."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Disk space: which writes are allowed while a disk becomes full."""
 
-from __future__ import annotations
-
 import random
 import re
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """Damaged LMDB files: the integrity check reports a FatalError where LMDB itself would end the process."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Journal: durable entries survive, and damaged records are refused."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -5,8 +5,6 @@ directory as a disk may leave it that loses or tears unsynced writes. LMDB and i
 and so are the asynchronous writes to the write-ahead log. `test_syncs.py` tests each sync by itself.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -4,8 +4,6 @@ The power is cut after each system call of the operation, in the ways that show 
 luck (`Disk.extremes`). `./tools/mutate --only "power cut:"` removes each sync in turn.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import shutil

@@ -1,7 +1,5 @@
 """Write-ahead log: torn records are dropped, and decayed ones are not."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

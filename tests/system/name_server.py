@@ -1,7 +1,5 @@
 """A replacement for `socket.getaddrinfo`, with which a test makes DNS slow or fail."""
 
-from __future__ import annotations
-
 import socket
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """Certificates: changed files are loaded, invalid ones are not, and the expiry is known."""
 
-from __future__ import annotations
-
 import re
 import ssl
 import time

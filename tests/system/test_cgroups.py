@@ -1,7 +1,5 @@
 """Memory limit of a container, read from both versions of control groups."""
 
-from __future__ import annotations
-
 import resource
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Cluster clock: one wrong clock cannot shift it, and it never goes back."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

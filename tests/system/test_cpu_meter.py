@@ -1,7 +1,5 @@
 """Averages of the CPU meter."""
 
-from __future__ import annotations
-
 from ironkv.system import clock
 from ironkv.system.cpu_meter import CpuMeter
 

@@ -1,7 +1,5 @@
 """The failure log keeps each reason, and logs it at a limited rate."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

@@ -1,7 +1,5 @@
 """The kernel's answer to whether a peer has closed its connection."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket

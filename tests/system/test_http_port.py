@@ -1,7 +1,5 @@
 """What a stranger can cost at the HTTP port of a node or a proxy."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Log lines as text and as JSON."""
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

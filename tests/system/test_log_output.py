@@ -1,7 +1,5 @@
 """A log that cannot be written raises nothing, counts its lost lines, and resumes by itself."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -1,7 +1,5 @@
 """Limit on open files: follows the number of clients, up to the hard limit of the system."""
 
-from __future__ import annotations
-
 import resource
 
 import pytest

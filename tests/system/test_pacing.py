@@ -1,7 +1,5 @@
 """Pacing: background work uses an idle event loop, and keeps a small share of a saturated one."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.system import clock, pacing

@@ -1,7 +1,5 @@
 """The resolver on real sockets, with a name server that is slow or down."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterator

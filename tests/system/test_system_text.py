@@ -1,7 +1,5 @@
 """Text from the system, which is neither always UTF-8 nor the same in each time zone."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Certificates that OpenSSL accepts, but the library `cryptography` does not like."""
 
-from __future__ import annotations
-
 import base64
 import ssl
 from datetime import UTC, datetime

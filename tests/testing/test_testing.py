@@ -1,7 +1,5 @@
 """ironkv.testing and the pytest plugin, as their users see them."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import os
 import re

@@ -1,7 +1,5 @@
 """The previous version and this one agree about each name in an ACL rule that a leader may log."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -4,8 +4,6 @@ They use three proxies. One keeps the previous version and one has the present v
 meets leaders of both versions. The third is replaced and put back, as docs/upgrade.md says.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

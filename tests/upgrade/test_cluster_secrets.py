@@ -1,7 +1,5 @@
 """Each kind of cluster secret that the previous version accepts connects its nodes to upgraded ones."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -4,8 +4,6 @@ A node closes its link to a peer whose message it cannot decode, and the request
 would hide the fault from the clients, so each test also checks the nodes' logs.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack

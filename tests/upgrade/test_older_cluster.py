@@ -1,7 +1,5 @@
 """A running cluster from before the previous version is told its two ways, and can stop for the upgrade."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -5,8 +5,6 @@ the versions differed in state that no command shows, such as the order in which
 Each replica packs its values and reloads its state at moments of its own, as real nodes do.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

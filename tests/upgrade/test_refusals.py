@@ -1,7 +1,5 @@
 """Data that needs a behaviour below the oldest supported feature level is refused, and left as it is."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from contextlib import closing

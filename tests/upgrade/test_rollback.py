@@ -1,7 +1,5 @@
 """An upgrade is taken back by a rolling restart with the previous version (docs/upgrade.md)."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """A real rolling upgrade from the previous version, while clients write through a proxy of that version."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

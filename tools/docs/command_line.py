@@ -3,8 +3,6 @@
 It does not use argparse's own formatting, which differs between versions of Python.
 """
 
-from __future__ import annotations
-
 import argparse
 import textwrap
 from collections.abc import Iterable, Iterator

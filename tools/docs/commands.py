@@ -1,7 +1,5 @@
 """Reference of the commands: all those of Redis and Valkey, and how IronKV treats them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.state.commands import registry  # noqa: F401  (importing fills the table)

@@ -1,7 +1,5 @@
 """Reference of the metrics, from the collector that serves /metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Self
 

@@ -7,8 +7,6 @@ The picture is an SVG file that CSS animates. Git hosts show that as an image, a
 line of output appears after the time that it really took. Only the pause in front of each command is added.
 """
 
-from __future__ import annotations
-
 import contextlib
 import html
 import os

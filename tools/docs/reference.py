@@ -1,7 +1,5 @@
 """The generated pages of docs/. `tools/reference` writes them, and a test keeps them current."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tools.docs import command_line, commands, metrics, settings

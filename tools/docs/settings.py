@@ -1,7 +1,5 @@
 """Reference of the settings, from config/default.toml, which a test keeps equal to the code."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

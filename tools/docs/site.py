@@ -4,8 +4,6 @@ The Markdown files are written to be read in the repository, so their links may 
 sees one folder only. This program copies everything into one, and adjusts the links.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

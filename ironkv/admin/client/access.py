@@ -1,7 +1,5 @@
 """How a tool reaches a cluster: one node's address, with the login and TLS context for all nodes."""
 
-from __future__ import annotations
-
 import ssl
 from dataclasses import dataclass, replace
 from typing import Final

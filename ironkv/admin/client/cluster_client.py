@@ -12,15 +12,13 @@ A command may itself be what crashes the leader. Retrying it at each new leader 
 cluster, so `CommandAttempts` gives up after two leaders were lost (`request_rules.retry_limit`).
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import ssl
 import time
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from typing import Final, Self, TypeAlias
+from typing import Final, Self
 
 from ironkv.admin.client.access import Access, StillLoading, Unreachable
 from ironkv.admin.client.connection import Argument, Client, ErrorReply, InvalidReply, Reply, mapped, maps
@@ -44,7 +42,7 @@ PAUSE_S: Final = 0.05
 _NAMED_NODE: Final = re.compile(r"(?:the leader is (\S+) at|^MOVED \d+) (\S+):(\d+)(?: |$)")
 """Id, host and port of the node that NOTLEADER names. MOVED has no id."""
 
-HostAndPort: TypeAlias = tuple[str, int]
+type HostAndPort = tuple[str, int]
 
 
 class NoLeader(Unreachable):

@@ -4,8 +4,6 @@ It has no pool, no retries and no reconnects, because a tool that checks a serve
 broken connection.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import time

@@ -1,7 +1,5 @@
 """Chooses the node through which a tool enters a cluster, if the operator has listed several."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Creates a new cluster from empty nodes, with RAFT FOUND."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from typing import Final

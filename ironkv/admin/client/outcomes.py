@@ -8,8 +8,6 @@ All tools share this classification, so that they behave alike during a failover
 `tests/admin/client/test_outcomes.py` fails if other code begins to list such errors.
 """
 
-from __future__ import annotations
-
 import re
 from enum import Enum
 from typing import Final

@@ -5,8 +5,6 @@ shard holds the authoritative copy. Tools treat a cluster without shards as the 
 that the same code handles both kinds of cluster.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ The node replies when the snapshot is complete, which can take an hour on a larg
 timeout does not work. While the command runs, a second connection reads the snapshot's progress from INFO.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@ The checks get up to three lists: `nodes` has all members, `there` those that ha
 `up` those that have answered and have finished loading their data.
 """
 
-from __future__ import annotations
-
 import shlex
 import statistics
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 `cluster_checks` reports the links between the members of one shard.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

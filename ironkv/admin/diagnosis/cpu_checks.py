@@ -1,7 +1,5 @@
 """Checks of CPU use. A node and a proxy each serve their clients on one core, which limits throughput."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 

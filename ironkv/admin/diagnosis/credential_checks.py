@@ -1,7 +1,5 @@
 """Checks of certificates, secrets and ACL files: expiry, differences, and unfinished rotations."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import combinations
 from typing import Final

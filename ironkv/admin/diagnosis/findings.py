@@ -1,7 +1,5 @@
 """Findings: what is wrong, how bad it is, and what to do."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 from enum import IntEnum

@@ -1,10 +1,8 @@
 """Health checks: the facts that a check gets, and how the core and the modules list their checks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple
 
 from ironkv.admin.diagnosis.findings import Finding
 from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
@@ -31,7 +29,7 @@ class AllShards:
         return {name: leader for name, leader in found.items() if leader is not None}
 
 
-NodesCheck: TypeAlias = Callable[[Sequence[NodeStatus]], Iterable[Finding]]
+type NodesCheck = Callable[[Sequence[NodeStatus]], Iterable[Finding]]
 
 
 class HealthChecks(NamedTuple):

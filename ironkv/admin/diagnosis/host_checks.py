@@ -1,7 +1,5 @@
 """Checks of the nodes' machines, from the facts in INFO host."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 

@@ -3,11 +3,9 @@
 A check that is listed in `CHECKS` appears in the doctor, `ironkv status`, the console and the alerts.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ironkv.admin.diagnosis import (
     cluster_checks,
@@ -27,7 +25,6 @@ from ironkv.modules.registry import provided
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 CHECKS: Final[list[HealthChecks]] = [
     HealthChecks(
@@ -119,7 +116,7 @@ def _in_brief(shard: str, nodes: Sequence[NodeStatus], found: Sequence[Finding])
     return brief
 
 
-def _run(checks: Iterable[Callable[[T], Iterable[Finding]]], facts: T) -> Iterator[Finding]:
+def _run[T](checks: Iterable[Callable[[T], Iterable[Finding]]], facts: T) -> Iterator[Finding]:
     """Run checks. One that fails must neither hide the findings of the others, nor count as passed."""
     for check in checks:
         try:

@@ -1,7 +1,5 @@
 """Checks of each running node: what keeps it from serving, or soon will."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from math import ceil

@@ -4,8 +4,6 @@ Every parameter of CONFIG GET is compared, except for those that this file exemp
 is compared by default. If it may legitimately differ, add it to `OF_ONE_NODE` or `OF_ONE_SHARD`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from functools import cache

@@ -5,8 +5,6 @@ check compares the versions that the processes report. It makes `ironkv status` 
 loop of docs/upgrade.md.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final

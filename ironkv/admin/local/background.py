@@ -1,7 +1,5 @@
 """A program that runs in the background, with a log and a pid file: a node or a proxy."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import subprocess

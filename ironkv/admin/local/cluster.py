@@ -1,7 +1,5 @@
 """Clusters from outside: find the leader, wait for conditions, write the file of a node."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import signal
@@ -9,14 +7,12 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from typing import TypeVar
 
 from ironkv.admin.client.cluster_client import ClusterClient, NoLeader
 from ironkv.admin.client.connection import Client, ErrorReply, Reply
 from ironkv.admin.local.nodes import LEADER, Facts, Node
 from ironkv.system.progress import CATCHING_UP
 
-T = TypeVar("T")
 TomlValue = str | int | bool | float
 Sections = Mapping[str, Mapping[str, TomlValue]]
 
@@ -27,7 +23,7 @@ class NeverHappened(AssertionError):
     """A condition that was still false when the timeout passed."""
 
 
-def wait_for(
+def wait_for[T](
     condition: Callable[[], T | None], what: str, timeout: float = TIMEOUT, pause: float = 0.02
 ) -> T:
     """Call `condition` until it returns a true value, and return that value.
@@ -167,7 +163,7 @@ class NodeSet:
         for node in self.nodes:
             node.stop()
 
-    def _wait(self, condition: Callable[[], T | None], what: str, timeout: float) -> T:
+    def _wait[T](self, condition: Callable[[], T | None], what: str, timeout: float) -> T:
         try:
             return wait_for(condition, what, timeout)
         except NeverHappened as error:

@@ -1,7 +1,5 @@
 """One node from outside: its settings, its process and its INFO fields."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -4,8 +4,6 @@ The system reuses pids, so a pid alone does not identify a process. The pid file
 and a process gets a signal only if both still match.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

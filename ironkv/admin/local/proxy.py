@@ -1,7 +1,5 @@
 """A proxy on this machine, in front of local nodes."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Directory of a local cluster: the nodes' settings in config/, their data in data/, logs and pid files."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import json

@@ -9,8 +9,6 @@ to make way for a Redis server or for another cluster:
     --port 7500          8500    8501             from 7500
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final, NamedTuple
 

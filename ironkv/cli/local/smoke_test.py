@@ -3,8 +3,6 @@
 The docstrings of the checks are their titles in the output.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import secrets

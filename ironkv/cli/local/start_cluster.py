@@ -1,7 +1,5 @@
 """`ironkv cluster` and start_cluster.sh: start, stop, restart, status, test, logs."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -4,8 +4,6 @@ The table shows which processes run, and their Raft roles. Running processes can
 nodes are up, the verdict comes from the same health checks as in `ironkv doctor`.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

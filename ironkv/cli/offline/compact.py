@@ -20,8 +20,6 @@ If the tool crashes between these two renames, the next run performs the second 
 the next run starts over.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import os

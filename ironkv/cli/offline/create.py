@@ -8,8 +8,6 @@ Even temporary files are written inside the directories, because a directory may
 is read-only.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

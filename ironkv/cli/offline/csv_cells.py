@@ -1,7 +1,5 @@
 """CSV output that a spreadsheet shows as text, whatever clients have written into the keys and values."""
 
-from __future__ import annotations
-
 import csv
 import re
 import sys

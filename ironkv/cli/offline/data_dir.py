@@ -10,8 +10,6 @@ journal may hold entries 1 to 10 and the commit index 8. Entries 9 and 10 are th
 clients may have received OK, or the next leader may discard them. Here, `committed` is 8 and `last` is 10.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterable, Iterator

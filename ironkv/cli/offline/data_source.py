@@ -5,14 +5,12 @@ a log. The code that reads backups and archives is in IronKV's optional archive 
 `Module.backup_openers`.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, Self, TypeAlias
+from typing import Any, Final, Self
 
 from ironkv.cli.arguments import UnixMs, WithinEntry
 from ironkv.cli.failure import Refused
@@ -241,7 +239,7 @@ class DataSource(ABC):
         return index if written_ms <= time_ms else -1
 
 
-BackupOpener: TypeAlias = Callable[[Path | str, Sequence[Path], int | None, Sequence[str]], DataSource | None]
+type BackupOpener = Callable[[Path | str, Sequence[Path], int | None, Sequence[str]], DataSource | None]
 """A function with the arguments and the result of `open_backup`."""
 
 

@@ -4,8 +4,6 @@
 (`DataSource.state`), and then print an overview, a list of keys, one key, or commands that recreate the keys.
 """
 
-from __future__ import annotations
-
 import argparse
 import heapq
 import json

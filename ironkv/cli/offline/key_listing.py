@@ -1,7 +1,5 @@
 """Listing of keys for the tools: type, size and expiry time, and the commands that recreate a key."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

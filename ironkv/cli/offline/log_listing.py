@@ -4,8 +4,6 @@ An entry holds a list of *items*, such as a write command, a transaction, or the
 command becomes one *line* of the listing.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple

@@ -13,8 +13,6 @@ Any part of an entry that this module does not recognize raises NeedsAllKeys too
 with all keys, which is slower but always correct.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ committed, because their clients may have received OK. It writes the result as a
 cluster cannot join it with their old data.
 """
 
-from __future__ import annotations
-
 import argparse
 import shlex
 from pathlib import Path

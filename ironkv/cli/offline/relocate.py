@@ -8,8 +8,6 @@ this command, the operator confirms that the old nodes are gone. `members.reloca
 next start.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 from pathlib import Path

@@ -5,8 +5,6 @@ time never goes backwards, because replicas, reads and archives rely on that. So
 new log, `ironkv recover` and `ironkv restore`, can correct the cluster clock.
 """
 
-from __future__ import annotations
-
 import argparse
 
 from ironkv.state.keyspace.keyspace import Keyspace

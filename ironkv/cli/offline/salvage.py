@@ -12,8 +12,6 @@ Acknowledged writes may be missing from a salvaged state. So the state can only 
 rejoins the cluster that it came from.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress

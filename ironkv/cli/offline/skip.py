@@ -13,8 +13,6 @@ The term and the checksum ensure that the operator skips the same entry on every
 the index and the term of the entry, so Raft does not notice the change (see `storage.skips`).
 """
 
-from __future__ import annotations
-
 import argparse
 import ctypes
 import multiprocessing

@@ -1,7 +1,5 @@
 """The hook through which an optional module, such as shards, extends the output of `ironkv dump`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple

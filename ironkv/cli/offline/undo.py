@@ -24,8 +24,6 @@ A mistake often shares its entry with the writes of other clients. So `--at 4711
 the fifth command of an entry, is implemented here, too.
 """
 
-from __future__ import annotations
-
 import shlex
 from abc import ABC, abstractmethod
 from collections import Counter

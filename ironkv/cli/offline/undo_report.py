@@ -17,8 +17,6 @@ a job that it could not find, and a logout may have sent no DEL at all, because 
 for merging can repair that, so every report ends by saying so (`print_limits`).
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from enum import StrEnum

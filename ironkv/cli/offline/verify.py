@@ -6,8 +6,6 @@ ways. The entries that both journals contain are compared one by one. And the da
 directory as of the same entry, and the digests are compared.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Iterable, Sequence

@@ -10,8 +10,6 @@ settings, and refuses the name of a setting without its section. That rules out 
 for example (`config.environment`).
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import getpass

@@ -1,7 +1,5 @@
 """Disk benchmark on this machine: the latency of a flush, and whether flushes are plausible."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

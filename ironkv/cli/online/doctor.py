@@ -1,7 +1,5 @@
 """`ironkv doctor`: finds problems of a cluster, its machines and a disk."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Sequence
 from pathlib import Path

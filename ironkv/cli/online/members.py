@@ -1,7 +1,5 @@
 """`ironkv members`: lists and changes the members of the cluster, and transfers leadership."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """State of all nodes of a cluster, queried at the same time."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """State of all nodes of all shards, for `ironkv status` and `ironkv doctor`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final

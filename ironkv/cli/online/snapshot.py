@@ -1,7 +1,5 @@
 """`ironkv snapshot`: take snapshots now, one node after the other."""
 
-from __future__ import annotations
-
 import argparse
 import time
 from dataclasses import replace

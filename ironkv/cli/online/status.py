@@ -1,7 +1,5 @@
 """`ironkv status`: shows the nodes, the proxies and the problems of a cluster, once or continuously."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import time

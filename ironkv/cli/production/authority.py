@@ -1,7 +1,5 @@
 """The certificate authority (CA) of a cluster, which issues the certificates of the nodes."""
 
-from __future__ import annotations
-
 import ipaddress
 import secrets
 from datetime import UTC, datetime, timedelta

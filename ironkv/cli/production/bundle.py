@@ -3,8 +3,6 @@
 Each node's machine has a bundle of its own. All machines that run only a proxy share one without any secret.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import shlex

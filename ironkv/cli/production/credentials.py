@@ -1,7 +1,5 @@
 """Credentials of the archive's object store: environment variables that a bundle carries to each node."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -6,8 +6,6 @@ read. Only the first installation starts the services. After that, a running ser
 because the other nodes may be down, and a stopped one stays stopped, because it may be under repair.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import grp

@@ -10,8 +10,6 @@ either of them in the same way:
     bin/redis-cli  runs the real redis-cli with that connection, at the first node that knows a leader
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import os

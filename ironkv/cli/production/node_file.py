@@ -1,7 +1,5 @@
 """Settings of a node in production: the operator's `settings.toml`, and what `ironkv init` adds to it."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping, Sequence

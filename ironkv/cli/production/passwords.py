@@ -9,8 +9,6 @@ For those secrets, the file has the old value itself. The tools use that of `adm
 exists. For the other users, the file has `#` and a hash.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shlex

@@ -5,8 +5,6 @@ gets a new CA, which `ca.pem` lists together with the old one. The operator supp
 random one would look like the cluster's, and would not work.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import tomlkit

@@ -3,8 +3,6 @@
 https://redis.io/docs/latest/operate/oss_and_stack/management/security/acl/#use-an-external-acl-file
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 

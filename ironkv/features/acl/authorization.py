@@ -13,8 +13,6 @@ Before it denies a login or certain other requests, such a node makes the reques
 leader, and checks the request again (`stale_denials`).
 """
 
-from __future__ import annotations
-
 import hmac
 import logging
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """ACL commands that show users and denied requests. `state.commands.acl.acl` has ACL SETUSER."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import CommandError

@@ -12,8 +12,6 @@ settings (`Accounts.defined`), so that a password of the backup does not work ev
 level `EDITED_USERS`, only a restore is adopted, and its changes are logged as ordinary ACL commands.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import defaultdict
 from dataclasses import replace

@@ -9,8 +9,6 @@ The table of users never becomes empty again, because ACL DELUSER leaves the def
 leader replicates its file, and a deleted user cannot come back that way. See design/requests.md.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import stat

@@ -5,8 +5,6 @@ before, the operator takes the edit back. If it has had A all along, it has only
 have a leaked password. Only the node can know which is the case, so it keeps digests in a file.
 """
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import Final

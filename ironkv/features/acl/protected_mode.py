@@ -5,8 +5,6 @@ IRONKV_PASSWORD=…` believes that the node has a password, although that variab
 which the tools log in. So while the variable is set, the mode applies whatever the setting says.
 """
 
-from __future__ import annotations
-
 import logging
 from ipaddress import ip_address
 from typing import Final

@@ -9,8 +9,6 @@ again. A node that knows no leader cannot catch up. It immediately replies with 
 of the denial, and closes the connection, so the rest of the pipeline does not run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -22,8 +22,6 @@ password never works again. Here, the nodes restart in turn, and accept it until
 edit. So the adoption closes the connections that have logged in with a password that it removes.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final

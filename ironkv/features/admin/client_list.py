@@ -1,7 +1,5 @@
 """CLIENT INFO, LIST, KILL and UNBLOCK: show, close and unblock clients."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """CONFIG: read settings, and change those that can change at run time."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

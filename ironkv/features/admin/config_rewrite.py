@@ -4,8 +4,6 @@ Comments, order and notation of everything else in the file stay as they are. A 
 Redis can read.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

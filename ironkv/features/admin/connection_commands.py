@@ -1,7 +1,5 @@
 """Connection commands: HELLO, AUTH, PING, SELECT, RESET, and CLIENT for the client's own connection."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import CommandError, CommandSyntaxError

@@ -1,7 +1,5 @@
 """DEBUG: the subcommands that client test suites use. The setting `enable_debug_command` must allow it."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Reports the Raft log index of each FLUSHALL and FLUSHDB, so that an operator can undo a mistaken one."""
 
-from __future__ import annotations
-
 import logging
 from math import inf
 from typing import Final

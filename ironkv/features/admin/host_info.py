@@ -4,8 +4,6 @@ This module only collects facts. `ironkv doctor` evaluates them for all nodes. A
 does not report is left out.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

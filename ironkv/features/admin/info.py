@@ -3,8 +3,6 @@
 INFO has Redis's field names. A field without a meaning in IronKV is left out.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import resource

@@ -1,7 +1,5 @@
 """LATENCY: latency spikes by event, and histograms of the execution time of each command."""
 
-from __future__ import annotations
-
 from ironkv.errors import CommandError
 from ironkv.interruption import interruptible
 from ironkv.resp.quoting import decode_text

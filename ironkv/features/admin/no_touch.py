@@ -1,7 +1,5 @@
 """CLIENT NO-TOUCH: eviction ignores that a client has used keys."""
 
-from __future__ import annotations
-
 from ironkv.server.client import Client
 from ironkv.server.server import Server
 from ironkv.server.states import Gate, Verdict

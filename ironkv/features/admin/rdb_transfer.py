@@ -13,15 +13,13 @@ only counts the bytes in the first pass. That takes twice as long, but uses no d
 might need.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from itertools import compress
-from typing import ClassVar, Final, TypeAlias
+from typing import ClassVar, Final
 
 from ironkv.errors import CommandError, IronKVError
 from ironkv.resp.replies import Reply
@@ -48,7 +46,7 @@ INCOMPLETE: Final = (
     "LOADING the migration has not copied all keys from the Redis server yet: see INFO migration"
 )
 
-Work: TypeAlias = Callable[[], None]
+type Work = Callable[[], None]
 
 
 @dataclass(frozen=True)

@@ -1,7 +1,5 @@
 """SHUTDOWN stops the node. FAILOVER transfers the leadership to another node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 Only execution time counts as slow. The time that a write waits for Raft replication or for the disk does not.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 
 from ironkv.errors import CommandError

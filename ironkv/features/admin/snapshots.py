@@ -5,8 +5,6 @@ every acknowledged write is already in the *journal*, which is the Raft log on d
 next restart faster, and allows old entries to be removed from the journal.
 """
 
-from __future__ import annotations
-
 from ironkv.errors import OUT_OF_MEMORY, CommandError, CommandSyntaxError
 from ironkv.features.health.last_backup import LastBackup
 from ironkv.replication.divergence.comparison import ReplicaComparison

@@ -4,8 +4,6 @@ IronKV's own nodes replicate through Raft, and do not use these commands. No str
 the file, so a Redis server cannot become a replica of an IronKV node.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

@@ -5,8 +5,6 @@ requests, even without a password, and applications may often run some audited c
 So these two kinds of record are rate-limited, and the excess is only counted.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

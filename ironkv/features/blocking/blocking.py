@@ -27,8 +27,6 @@ A client that has sent READONLY can also block in XREAD on a follower. If there 
 entries, the readers are served in portions (`pacing`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial

@@ -9,8 +9,6 @@ single search is aborted if it takes too long, like any read, and all searches t
 the node's time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

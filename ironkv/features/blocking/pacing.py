@@ -9,8 +9,6 @@ Each reader gets its own copy of the new entries, which costs CPU time and memor
   and the remaining readers wait until the earlier ones have read their replies.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

@@ -8,8 +8,6 @@ All waiters in a queue want the same thing. If one of them finds nothing, the re
 for a write is therefore proportional to the number of clients that it serves, and needs no limit.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from math import inf

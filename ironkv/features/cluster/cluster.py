@@ -5,8 +5,6 @@ A cluster without shards appears as one master with all 16,384 slots. These comm
 on_follower_write = "redirect". In the other modes, a node presents itself as a standalone Redis.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import chain, compress, islice
 from typing import Final

@@ -12,8 +12,6 @@ subscribes to `*` at a Sentinel. As a real subscription, that pattern would reve
 messages and key names to a client without a password.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

@@ -8,8 +8,6 @@ The command only lets this node stand for election, and only for a few seconds, 
 at some later time. That election needs the votes of all initial nodes (`raft.voters`).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

@@ -19,8 +19,6 @@ bring that password to the new node, which would then serve the cluster's data t
 member replies NOAUTH, and the new node must first log in with the password from its own settings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -8,8 +8,6 @@ The structs in this file are sent to other nodes (see `topology`), which may run
 field only at the end, and give it a default.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 from msgspec import Struct

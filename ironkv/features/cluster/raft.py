@@ -1,7 +1,5 @@
 """RAFT commands: show the state of Raft on this node, and change the cluster. Redis does not have them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ironkv.errors import CommandError, CommandSyntaxError

@@ -1,7 +1,5 @@
 """Roles: the state of replication, in Redis's terms and in Raft's. Offsets are indices of log entries."""
 
-from __future__ import annotations
-
 from ironkv.features.cluster.status import MemberStatus, RaftStatus, is_master, is_transferring, raft_status
 from ironkv.replication.members.feature_level import is_pinned
 from ironkv.replication.members.member_health import Health

@@ -13,8 +13,6 @@ PRIMARY in their names are Valkey's aliases.
 https://redis.io/docs/latest/operate/oss_and_stack/management/sentinel/
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import CommandError

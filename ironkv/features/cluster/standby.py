@@ -9,8 +9,6 @@ report no lag. The measure used here keeps growing while the leader is unreachab
 clocks.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

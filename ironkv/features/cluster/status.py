@@ -1,7 +1,5 @@
 """Collects this node's view of Raft and of the members, for INFO, the RAFT commands and the HTTP port."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ironkv.raft.configuration import Configuration

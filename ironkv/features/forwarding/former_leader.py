@@ -17,13 +17,10 @@ A request is not retried after two leaders have failed while running it, because
 first of these two leaders.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeAlias
 
 from ironkv.errors import ReplyError
 from ironkv.features.blocking.waiter import Waiter
@@ -43,9 +40,7 @@ from ironkv.server.writes import FutureReceiver
 from ironkv.state.commands.table import Args, Command, find
 from ironkv.state.machine.items import BatchItem, Deferred, Item, Transaction
 
-TransactionMaker: TypeAlias = Callable[
-    [Client, list[tuple[Command, Args]]], ForwardedTransaction | ReplyError
-]
+type TransactionMaker = Callable[[Client, list[tuple[Command, Args]]], ForwardedTransaction | ReplyError]
 """(client, queued commands) -> the transaction as it is forwarded, or the error that aborts it."""
 
 

@@ -16,8 +16,6 @@ group, and stays in the queue. A transaction joins only as a whole: its EXEC mus
 its commands must be one that would simply be queued.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -9,9 +9,7 @@ design/failover.md follows one such request. The fields use these terms:
     index    The leader's applied index. It is only present for a `Run` with a record.
 """
 
-from __future__ import annotations
-
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final
 
 from msgspec import Meta
 
@@ -181,8 +179,6 @@ class SessionOpened(PeerMessage, tag=17):
     """Empty if none can be opened, and None from a node that does not lead."""
 
 
-ToLeader: TypeAlias = (
-    Run | Resume | PartTaken | Unwatch | EndOfInput | Unblock | CloseRemote | HasLeft | OpenSession
-)
-Answer: TypeAlias = ReplyPart | RunDone | KeysRead | RunRefused | RunBlocked | Resumed
-FromLeader: TypeAlias = Answer | RemoteClosed | RemoteInterrupted | Leaving | SessionOpened
+ToLeader = Run | Resume | PartTaken | Unwatch | EndOfInput | Unblock | CloseRemote | HasLeft | OpenSession
+Answer = ReplyPart | RunDone | KeysRead | RunRefused | RunBlocked | Resumed
+FromLeader = Answer | RemoteClosed | RemoteInterrupted | Leaving | SessionOpened

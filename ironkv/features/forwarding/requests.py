@@ -7,12 +7,10 @@ members, a cut after MULTI would send the two INCRs to the next leader as separa
 queues the commands itself, and the leader gets them as one list, which it runs as if EXEC had arrived.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Final, TypeAlias
+from typing import Final
 
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.features.transactions.transactions import QUEUED
@@ -98,7 +96,7 @@ class ForwardedTransaction:
         return not self.has_effects
 
 
-ForwardedRequest: TypeAlias = ForwardedCommand | ForwardedTransaction
+type ForwardedRequest = ForwardedCommand | ForwardedTransaction
 
 
 class Selection:

@@ -1,7 +1,5 @@
 """Connection failures: why this node's recent lookups and connections have failed, for `INFO health`."""
 
-from __future__ import annotations
-
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields
 

@@ -15,8 +15,6 @@ second are left out of the latencies if the waiting accounts for at least half o
 Only Linux reports the waiting time. On other systems, all delays count.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, NamedTuple
 

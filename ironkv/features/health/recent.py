@@ -11,12 +11,10 @@ last shutdown was clean. After a clean shutdown, neither the start nor the first
 counts as a sign of trouble.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 import msgspec
 
@@ -40,7 +38,7 @@ STALL_US: Final = 500_000
 EVENTS_MAX: Final = 100
 FILE: Final = "recent"
 
-_Kind: TypeAlias = Literal["start", "stop", "orderly start", "first leader", "election", "transfer"]
+type _Kind = Literal["start", "stop", "orderly start", "first leader", "election", "transfer"]
 """`orderly start` follows a `stop`, and `first leader` is the leader that the node meets then."""
 
 

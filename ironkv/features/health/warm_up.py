@@ -10,8 +10,6 @@ catching up with the leader, because the entries or the snapshot that the node h
 builds.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from math import inf

@@ -8,8 +8,6 @@ A client that is closed learns neither why, nor which of its requests have run. 
 count (`spared_replies`), and a client with a large transaction only loses that transaction.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

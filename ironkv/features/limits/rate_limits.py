@@ -15,8 +15,6 @@ after a failover. If the client had to pay for those, a failover could push a we
 limit. So the proxy's own requests have separate buckets (`Allowance`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from enum import Enum
 from itertools import takewhile

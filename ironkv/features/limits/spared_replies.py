@@ -18,8 +18,6 @@ the node stops reading from a client that has 1 MB of them.
 Subscribers and clients without a login are never spared, because their output can grow without an end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

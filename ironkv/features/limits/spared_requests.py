@@ -10,8 +10,6 @@ separate bucket. `spared_among` can only predict which requests belong to a tran
 fail. So the gate goes by the mark alone, and a wrong prediction delays a request instead of refusing it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Timeouts: about once a second, closes clients that idle or do not read their replies."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from typing import Final

@@ -15,8 +15,6 @@ and a later collection would have to visit them all at once. For example, a sort
 elements would then block the node for a tenth of a second, long after they were written.
 """
 
-from __future__ import annotations
-
 import gc
 from typing import Final
 

@@ -8,8 +8,6 @@ commands continue as soon as the data fits, or no expired key is left.
 A node with an eviction policy need not hold anything back, because it accepts writes while it frees memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ironkv.features.pause import WritesPaused

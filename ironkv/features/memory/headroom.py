@@ -4,8 +4,6 @@ Writes may exceed `limits.maxmemory` by a *margin* (`margin_of`), but must alway
 every voting node.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from ironkv.features.memory import machine_memory

@@ -10,8 +10,6 @@ while it holds data.
 https://docs.kernel.org/admin-guide/mm/transhuge.html
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

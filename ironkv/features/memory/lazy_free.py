@@ -3,8 +3,6 @@
 Data that is deleted but not yet freed is called *garbage*.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from ironkv.features.memory import machine_memory

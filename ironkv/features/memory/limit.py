@@ -10,8 +10,6 @@ A *cache* (a node with an eviction policy) that evicted only at `maxmemory` woul
 So it also evicts when free memory is low (design/costs-and-memory.md).
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ free, so that reads, deletes and snapshots still work on a full node. *Unused* b
 process, but are not allocated to any object. Some of them count as free, because new values can reuse them.
 """
 
-from __future__ import annotations
-
 import re
 import resource
 from functools import cache

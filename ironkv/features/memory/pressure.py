@@ -13,8 +13,6 @@ There is one more way to get memory. A follower that runs short while it loads a
 free its old keys before the loading has finished (`storage.snapshots.transfer`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 

@@ -14,8 +14,6 @@ snapshots and growing hash tables (design/costs-and-memory.md).
 The keyspace enforces the budget between any two commands. This file only sets it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 

@@ -8,8 +8,6 @@ Other changes, such as a new password, fewer rights or another user, never distu
 because a change of users may well be the first entry of a new leader, to which all subscribers are moving.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from ironkv.features.acl.authorization import Authorizer

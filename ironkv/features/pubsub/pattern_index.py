@@ -10,22 +10,18 @@ The prefix is left out when a pattern is compiled, so `worker:17:*` and `worker:
 expression. Compiling 5,000 such patterns separately would stall every node for half a second.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import count
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ironkv.features.prefix_map import PrefixMap
 from ironkv.state.commands.patterns import literal_prefix, matcher
-
-V = TypeVar("V")
 
 PATTERN_NS: Final = 500
 """Estimated nanoseconds for comparing the channel of a message with one pattern."""
 
 
-class _IndexedPattern(NamedTuple, Generic[V]):
+class _IndexedPattern[V](NamedTuple):
     number: int
     """Position in the order of addition."""
     text: bytes
@@ -33,7 +29,7 @@ class _IndexedPattern(NamedTuple, Generic[V]):
     value: V
 
 
-class PatternIndex(Generic[V]):
+class PatternIndex[V]:
     """Glob patterns, each with a value. Another thread may call `matching` during a change."""
 
     def __init__(self) -> None:

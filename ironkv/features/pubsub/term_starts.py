@@ -11,8 +11,6 @@ node remembers the first timestamp of each term. In a single history, whoever ha
 its timestamp, and nobody has seen one from the pause before that entry.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, NamedTuple
 

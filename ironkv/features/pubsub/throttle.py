@@ -13,8 +13,6 @@ Publishers do wait for a connection that is still being established. Otherwise, 
 the first milliseconds after a node's start would not reach the other nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

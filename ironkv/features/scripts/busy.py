@@ -8,8 +8,6 @@ too, so that an operator can see what the node is doing. And a library sends com
 SELECT or PING on each new connection. If these waited, the SCRIPT KILL behind them would never be sent.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 

@@ -14,8 +14,6 @@ While the thread runs, the node still takes part in Raft, but it applies no comm
 (see `busy`). All calls share one Lua interpreter, so only one call runs at a time.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable, Iterable

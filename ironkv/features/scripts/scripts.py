@@ -10,8 +10,6 @@ script tries to write, the follower aborts it and redirects the client to the le
 then, so the client can safely send the script again.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import CommandError, NotAvailable, ReplyError

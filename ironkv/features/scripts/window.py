@@ -9,8 +9,6 @@ further round is larger as long as the replies stay small. Before the next round
 read most of its replies.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.server.client import PENDING_MAX

@@ -5,8 +5,6 @@ together. The replicas store the replies, so that the sender can find out after 
 run.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import NotAvailable

@@ -1,7 +1,5 @@
 """Options of CLIENT TRACKING."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from itertools import pairwise
 from typing import Final, NamedTuple

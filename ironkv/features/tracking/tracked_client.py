@@ -5,8 +5,6 @@ it sends an invalidation for these keys directly after the replies, which keeps 
 (`ForwardedReads`). A *request group* is a series of one client's requests that are forwarded together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 

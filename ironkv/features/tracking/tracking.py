@@ -17,8 +17,6 @@ sends the reply. So the node sends an invalidation for such keys directly after 
 https://redis.io/docs/latest/develop/reference/client-side-caching/
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from heapq import heappop, heappush
 from typing import Final

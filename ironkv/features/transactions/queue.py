@@ -1,7 +1,5 @@
 """Queue of a transaction: the state of a client between MULTI and EXEC."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import LimitExceeded

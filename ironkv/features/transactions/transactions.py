@@ -11,8 +11,6 @@ must wait and be tried again.
 design/requests.md explains why WATCH misses no change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final

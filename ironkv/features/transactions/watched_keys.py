@@ -5,8 +5,6 @@ that are logged but not yet applied. A watch on a follower can protect only a re
 transaction first waits until the follower has caught up with the leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

@@ -4,8 +4,6 @@ They report an archive whose uploads fail or lag, one whose snapshots or expiry 
 has lost objects, and a cluster without any backup.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ A client that reads a feed with XREAD can detect missed records itself, because 
 one. The consumers of a group cannot, because each of them only sees some of the records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import count
 from typing import Final

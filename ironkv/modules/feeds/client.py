@@ -5,8 +5,6 @@ which stream. Each record names the id of the previous record. So a reader can d
 records were trimmed before it read them. docs/change-feed.md describes the fields of a record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Checks at a node's start that the JSON library formats documents in the same way as on other nodes."""
 
-from __future__ import annotations
-
 from ironkv.modules.json.state.text import check_library
 from ironkv.node.module_part import ModulePart
 

@@ -1,7 +1,5 @@
 """Health checks of a migration from Redis (`ironkv migrate`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 

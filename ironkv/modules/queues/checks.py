@@ -3,8 +3,6 @@
 Both are problems of the application. So they are warnings, which fail no probe and stop no rolling restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import count
 from typing import Final

@@ -1,7 +1,5 @@
 """Health checks of search indexes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 

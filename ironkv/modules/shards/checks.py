@@ -1,7 +1,5 @@
 """Health checks across shards: their leaders, the slot map, slot moves, and the balance of the load."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final

@@ -4,8 +4,6 @@ The *first shard* is the one with which the cluster began, and keeps the slot ma
 safe to repeat, even after it was interrupted.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 import time

@@ -1,7 +1,5 @@
 """Access control of the HTTP port: which requests need a token."""
 
-from __future__ import annotations
-
 import hmac
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final

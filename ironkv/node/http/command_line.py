@@ -3,8 +3,6 @@
 Replies look as in redis-cli. Without `http.token`, the shell runs only commands that change nothing.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Final
 

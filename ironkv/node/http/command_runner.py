@@ -11,8 +11,6 @@ BRPOP would outlive its page, and take a job that nobody receives. A follower th
 to the leader's HTTP port, which ends the command there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ its own token. So the browser makes no cross-origin requests, and the page shows
 it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil

@@ -4,11 +4,9 @@ All routes that run commands take a POST request with a JSON body. That keeps ke
 It also prevents cross-site request forgery, because a browser does not let another site send JSON here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Annotated, Any, NamedTuple, Protocol, TypeVar
+from typing import Annotated, Any, NamedTuple, Protocol
 
 from aiohttp import web
 from msgspec import Meta, Struct
@@ -24,9 +22,6 @@ from ironkv.node.http.replies import Decoded
 
 class _InDatabase(Protocol):
     db: int
-
-
-Body = TypeVar("Body", bound=_InDatabase)
 
 
 class Line(Struct):
@@ -94,7 +89,7 @@ class DataRoutes:
             raise web.HTTPForbidden(text="changes from the console need the setting http.token\n")
         return await self._answer(request, key_editor.EditRequest, key_editor.edit)
 
-    async def _answer(
+    async def _answer[Body: _InDatabase](
         self,
         request: web.Request,
         kind: type[Body],

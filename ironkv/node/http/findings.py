@@ -5,8 +5,6 @@ findings for the whole cluster. The node's event loop only collects INFO and the
 (`features.health.exchange`). The HTTP thread then runs the checks, so they do not delay clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import Counter

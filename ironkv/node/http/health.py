@@ -8,8 +8,6 @@
 Whether the cluster as a whole needs an operator is a different question, which `node.http.findings` answers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
 from typing import Any, Final

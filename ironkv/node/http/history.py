@@ -5,8 +5,6 @@ past of a dead node, and a node that was down fills its gaps from the others. A 
 keeps the samples across restarts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections import deque

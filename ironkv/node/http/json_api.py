@@ -1,15 +1,11 @@
 """JSON requests and responses of the console. Bytes travel in base64, because keys and values are binary."""
 
-from __future__ import annotations
-
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import msgspec
 from aiohttp import web
 
 from ironkv.system.http_port import allow_body
-
-T = TypeVar("T")
 
 BODY_MAX: Final = 4 << 20
 """Maximum bytes of a request: the old and the new version of a value of 1 MB, in base64."""
@@ -17,7 +13,7 @@ BODY_MAX: Final = 4 << 20
 DatabaseIndex = Annotated[int, msgspec.Meta(ge=0, le=15)]
 
 
-async def body_of(request: web.Request, kind: type[T]) -> T:
+async def body_of[T](request: web.Request, kind: type[T]) -> T:
     """Return the body of a request as `kind`. Raises the HTTP errors 400, 413 and 415."""
     if request.content_type != "application/json":  # pages of other sites cannot send this type
         raise web.HTTPUnsupportedMediaType(text="the request must be JSON\n")

@@ -4,11 +4,9 @@ One page needs a bounded number of commands, and the node cuts off each reply af
 fewer elements if they are large, and shows only the beginning of an element that exceeds that limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
@@ -17,8 +15,6 @@ from ironkv.node.http.json_api import DatabaseIndex
 from ironkv.node.http.replies import Decoded, TruncatedString, Value
 from ironkv.state.types.definitions.value_type import ConsoleForm, Paging
 from ironkv.state.types.value_types import VALUE_TYPES
-
-T = TypeVar("T")
 
 SCAN_COUNT: Final = 1_000
 """Keys that one request visits."""
@@ -90,7 +86,7 @@ class NoSuchKey(Exception):
     """Error: the key does not exist."""
 
 
-async def call(run: RunCommand, kind: type[T], *words: bytes) -> T:
+async def call[T](run: RunCommand, kind: type[T], *words: bytes) -> T:
     """Return the reply to a command on an existing key.
 
     Raises ErrorReply, or NoSuchKey for a null reply.
@@ -98,7 +94,7 @@ async def call(run: RunCommand, kind: type[T], *words: bytes) -> T:
     return _as(kind, (await run(list(words))).value)
 
 
-def _as(kind: type[T], value: Value) -> T:
+def _as[T](kind: type[T], value: Value) -> T:
     if isinstance(value, ErrorReply):
         raise value
     if not isinstance(value, kind):

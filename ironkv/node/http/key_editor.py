@@ -6,8 +6,6 @@ write, follows its element in a list that has shifted, and never recreates an ex
 Edited keys and hash fields keep their TTL.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Final, Literal, NamedTuple, assert_never
 from uuid import uuid4

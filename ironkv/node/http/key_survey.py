@@ -5,8 +5,6 @@ visit of all slots is a *pass*. A key's slot is a hash of its name, so the keys 
 random sample. Until the pass is complete, the totals are extrapolated from that sample.
 """
 
-from __future__ import annotations
-
 import heapq
 import re
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ cluster restart together, their clients would wait for that import. So the node 
 connection that arrives before the server is loaded waits in the port's backlog, and is then served as usual.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Metric families: the helpers with which the core and the modules make their Prometheus metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 Names follow https://prometheus.io/docs/practices/naming/: base units, and `_total` for counters.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ The page shows whether a password is right. So a login counts against the same r
 one is entered into ACL LOG.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ironkv.state.commands.acl.permissions import Reason, permissions_of

@@ -1,7 +1,5 @@
 """Adapter between the node and its HTTP port."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -10,7 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, InvalidStateError
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.errors import CommandError, ReplyError
 from ironkv.features.audit.audit import result_of
@@ -30,7 +28,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 SLOW_MAX: Final = 20
 
@@ -57,7 +54,7 @@ class NodeAdapter:
         self._loop = asyncio.get_running_loop()
         self._survey = KeySurvey()
 
-    def call(self, work: Callable[[], T]) -> Future[T]:
+    def call[T](self, work: Callable[[], T]) -> Future[T]:
         future: Future[T] = Future()
 
         def do() -> None:

@@ -1,16 +1,12 @@
 """Interface between the HTTP port and its node."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from ironkv.features.health.exchange import GatheredFacts
-
-T = TypeVar("T")
 
 
 class Busy(Exception):
@@ -20,13 +16,13 @@ class Busy(Exception):
 class AskNode(Protocol):
     """Function that runs `work` on the node's loop and returns its result. It raises Busy."""
 
-    def __call__(self, work: Callable[[], T]) -> Awaitable[T]: ...
+    def __call__[T](self, work: Callable[[], T]) -> Awaitable[T]: ...
 
 
 class NodeApi(Protocol):
     """Node as seen by the HTTP server."""
 
-    def call(self, work: Callable[[], T]) -> Future[T]:
+    def call[T](self, work: Callable[[], T]) -> Future[T]:
         """Run `work` on the node's loop."""
 
     @property

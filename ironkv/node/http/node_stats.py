@@ -3,8 +3,6 @@
 They are collected on the node's loop, which takes well under a millisecond.
 """
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """HTTP client for the other nodes, used by the console."""
 
-from __future__ import annotations
-
 import json
 import os
 import ssl

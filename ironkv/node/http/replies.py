@@ -1,9 +1,7 @@
 """Decoder for the RESP2 replies that the console receives, which the node cuts off after a megabyte."""
 
-from __future__ import annotations
-
 import contextlib
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from ironkv.admin.client.connection import ErrorReply, Reply, ReplyReader
 
@@ -16,7 +14,7 @@ class TruncatedString(NamedTuple):
     """Bytes of the whole string."""
 
 
-Value: TypeAlias = "str | bytes | int | ErrorReply | TruncatedString | list[Value] | None"
+type Value = str | bytes | int | ErrorReply | TruncatedString | list[Value] | None
 """Reply. A simple string is a `str`, and a bulk string is `bytes`."""
 
 

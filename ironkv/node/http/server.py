@@ -1,14 +1,12 @@
 """HTTP server: a thread with its own event loop, which asks the node's loop for stats."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
 import ssl
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import uvloop
 from aiohttp import web
@@ -28,8 +26,6 @@ if TYPE_CHECKING:
     from ironkv.config.settings import HttpSection
     from ironkv.node.http.node_api import NodeApi
 
-
-T = TypeVar("T")
 
 ANSWER_S: Final = 5.0
 """Timeout for an answer of the node's loop, in seconds."""
@@ -146,7 +142,7 @@ class HttpServer:
 
     # -- asking the node
 
-    async def _ask(self, work: Callable[[], T]) -> T:
+    async def _ask[T](self, work: Callable[[], T]) -> T:
         try:
             return await asyncio.wait_for(asyncio.wrap_future(self._source.call(work)), ANSWER_S)
         except TimeoutError:

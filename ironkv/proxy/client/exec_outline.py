@@ -1,7 +1,5 @@
 """Reduces a large reply to EXEC to what the proxy must know of it, while the reply streams to the client."""
 
-from __future__ import annotations
-
 from ironkv.proxy.cluster.link import NodeLink
 from ironkv.proxy.replies import OK
 from ironkv.proxy.requests import command_of

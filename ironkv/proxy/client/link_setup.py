@@ -5,8 +5,6 @@ errors are temporary, and so worth a retry. The node's side is `features.connect
 why a pipeline of ordinary commands would not be safe.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from itertools import chain
 from math import ceil

@@ -6,8 +6,6 @@ and takes the default for missing ones. So a new field needs only a default, if 
 proxy drops it. Any other change needs a new `FORMAT`, while the previous one is still read and written.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec import Struct

@@ -4,8 +4,6 @@ Most chunks from the leader consist of whole replies that the proxy need not ins
 many requests they answer, and hiredis finds that out several times as fast as the splitter in `resp.spans`.
 """
 
-from __future__ import annotations
-
 import secrets
 from typing import Final
 

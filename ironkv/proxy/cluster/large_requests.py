@@ -5,8 +5,6 @@ The proxy keeps each request until its reply has arrived, because a failover may
 would then say little about the memory of the process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Final

@@ -9,12 +9,10 @@ network failure, and replace a newer value. A reset also avoids TIME_WAIT, with 
 connects for each request would use up the proxy's local ports.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain
-from typing import Final, NamedTuple, Protocol, TypeAlias, cast
+from typing import Final, NamedTuple, Protocol, cast
 
 from ironkv.proxy.cluster.large_requests import are_large, encode_in_pieces
 from ironkv.proxy.replies import PUSH
@@ -42,9 +40,9 @@ WAITING_PROBES: Final = (range(2, 4), 1, 5)
 A dead link is closed within 8 s, which leaves time to resume the request.
 """
 
-Wire: TypeAlias = bytes | Iterator[bytes]
+type Wire = bytes | Iterator[bytes]
 """Encoded requests: as a whole, or in pieces that are made when the node is ready for them."""
-OnReply: TypeAlias = Callable[[bytes], None]
+type OnReply = Callable[[bytes], None]
 """Receives the encoded reply to a request of the proxy itself."""
 
 

@@ -15,8 +15,6 @@ connections cannot starve them either. The leader tracker's polling connections 
 other links depend on them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Routing table: the shard that owns each hash slot, and the slots that are moving to another shard."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ironkv.modules.shards.state.shard_map import Move

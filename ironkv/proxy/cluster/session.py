@@ -6,8 +6,6 @@ until its replies have arrived. Reusing a lane therefore tells the cluster that 
 discarded, so the proxy needs no separate acknowledgements (design/failover.md).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from heapq import heappop, heappush
 from typing import Final

@@ -7,8 +7,6 @@ oldest generation, which Python collects only after tens of thousands of clients
 explicit collections, the proxy would grow for hours.
 """
 
-from __future__ import annotations
-
 import gc
 from typing import Final
 

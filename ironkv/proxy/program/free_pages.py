@@ -5,8 +5,6 @@ free memory for reuse. So a single large request or reply could permanently doub
 process.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

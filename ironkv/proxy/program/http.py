@@ -1,7 +1,5 @@
 """HTTP port of the proxy: /livez, /readyz and /metrics."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Process: runs a proxy on real sockets, with TLS on both sides, until it is asked to stop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -19,8 +19,6 @@ If the new proxy exits before READY, the old one is not affected. Anybody can co
 or take its name first, so each side checks that the other runs as the same user.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

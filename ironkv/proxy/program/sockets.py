@@ -6,8 +6,6 @@ its queue. So the next process must inherit the very same sockets, either from s
 proxy (`proxy.program.socket_handover`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -12,8 +12,6 @@ If somebody deletes the node's files, writes to the open files would still succe
 them. The monitor then makes the disk count as completely full, so that the node acknowledges no entry.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

@@ -12,8 +12,6 @@ Invariants
         The next start then empties the journal, whose entries are older than the snapshot or uncommitted.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

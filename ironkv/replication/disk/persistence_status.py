@@ -1,7 +1,5 @@
 """Status of a node's persistence, for INFO and the HTTP port."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

@@ -20,8 +20,6 @@ pass first reads each file without LMDB. If a page is lost, the pass only report
 alone: a repair would have to go through LMDB.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Generator, Iterator
 from contextlib import suppress

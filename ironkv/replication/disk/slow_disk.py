@@ -3,8 +3,6 @@
 Raft waits for slow disks without a time limit, so no error would otherwise reveal the cause.
 """
 
-from __future__ import annotations
-
 import logging
 from math import inf
 from typing import Final

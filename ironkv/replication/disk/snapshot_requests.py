@@ -1,7 +1,5 @@
 """Snapshot requests: the leader's list of members that want a snapshot to replace their wrong data."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.storage.snapshots.store import SnapshotStore

@@ -9,8 +9,6 @@ A marker file in the data directory makes the refetch survive a restart. It is r
 snapshot is on this node's disk, and has been loaded.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from pathlib import Path

@@ -18,8 +18,6 @@ A file preserves the undo point across restarts. If the node crashes before that
 the flush sets the undo point again.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import TYPE_CHECKING

@@ -26,8 +26,6 @@ The messages are:
     member → all      SUSPECT    version, index            an effect of this entry has failed on the member
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections import Counter, deque

@@ -17,8 +17,6 @@ needed because entries and snapshots that a node receives later already contain 
 node's record must list those edits too.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

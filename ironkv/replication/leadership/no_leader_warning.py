@@ -1,7 +1,5 @@
 """No-leader warning: logs why a node rejects commands when it has had no leader for long."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from typing import Final

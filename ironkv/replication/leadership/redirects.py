@@ -8,8 +8,6 @@ A cluster client updates its slot map from each MOVED. So a request without keys
 would have to name an arbitrary slot, which might belong to another shard.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final

@@ -6,8 +6,6 @@ running. When this node steps down, it rejects all of these unlogged writes toge
 retried at the next leader in their original order. If the transfer fails, they continue here.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

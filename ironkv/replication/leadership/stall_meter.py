@@ -21,8 +21,6 @@ wait just as long.
 Only Linux reports the waiting time. On other systems, no node ever counts as stalled.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 

@@ -6,8 +6,6 @@ and HTTP ports (`members.member_health`). A *founder* is one of the nodes with w
 started.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 

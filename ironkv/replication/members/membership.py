@@ -15,8 +15,6 @@ leaves. A follower tells the leader about that, and the leader's reply still say
 leader also withdraws the requests of a follower whose connection breaks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import logging

@@ -10,8 +10,6 @@ the command, the operator declares that the nodes at the old addresses are gone
 (design/raft-and-disks.md).
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from dataclasses import replace

@@ -23,8 +23,6 @@ Unsent Raft messages on the same link never count as a backlog. A follower that 
 may have megabytes of these for minutes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from typing import Final

@@ -1,7 +1,5 @@
 """Peer certificates: checks that a node's certificate matches its id."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -15,8 +15,6 @@ reconnect seconds before the other notices the break. A node therefore also repo
 begins to send on a new connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

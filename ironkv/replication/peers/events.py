@@ -1,7 +1,5 @@
 """Callbacks through which the connections between nodes report what happens. By default, they do nothing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ironkv.replication.peers import wire

@@ -6,8 +6,6 @@ each data directory has a random id, its *incarnation*, which is part of the hel
 incarnation, its older connections are ignored.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from typing import Final

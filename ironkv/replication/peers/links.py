@@ -4,8 +4,6 @@ Raft repeats lost messages, so nothing is queued for an unreachable peer, and li
 read. Forwarded requests and Pub/Sub messages are not repeated, so their senders are told when to wait.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Iterator
 from typing import Any, Final

@@ -4,8 +4,6 @@ A connection begins with a handshake, in which each side sends a *hello* with it
 that it knows the cluster secret. The subclasses are the purposes for which `peers.connections` opens one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterable

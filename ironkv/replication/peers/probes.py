@@ -24,8 +24,6 @@ nothing, and only its kernel acknowledges the probes, the followers wait for at 
 they start an election.
 """
 
-from __future__ import annotations
-
 import signal
 import socket
 from collections.abc import Callable

@@ -16,8 +16,6 @@ cover the TLS session (channel binding). Otherwise an attacker with an accepted 
 handshake between two nodes through two TLS sessions, and then use the connections without knowing the secret.
 """
 
-from __future__ import annotations
-
 import hmac
 import secrets
 import ssl

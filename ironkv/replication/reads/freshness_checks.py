@@ -10,8 +10,6 @@ Each check is a ReadIndex round. Unlike the round for a read, it is repeated unt
 has to wait for it. So an operator can still log in to a node that has lost its majority.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from ironkv.replication.events import Event

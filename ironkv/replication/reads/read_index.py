@@ -12,13 +12,11 @@ Both steps can hang: the leader may never get the request, and a follower with a
 index. So a round fails after a timeout, which does not run while a slow link is making progress.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import Final, TypeAlias
+from typing import Final
 
 from ironkv.raft.core import RaftCore
 from ironkv.raft.messages import LEADER, ReadGrant
@@ -30,7 +28,7 @@ GATHER_S: Final = 0.001
 GATHER_FROM: Final = 8
 """Number of simultaneous readers from which the leader gathers. Fewer readers never wait for each other."""
 
-Reader: TypeAlias = Callable[[bool], None]
+type Reader = Callable[[bool], None]
 """Called at the end of a round: with True if the state is current, with False if that is not known."""
 
 

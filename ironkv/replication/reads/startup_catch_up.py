@@ -6,8 +6,6 @@ current. But logins are checked against the node's own copy of the ACL users, an
 up, that copy may be missing even a password that was set long ago.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.raft.messages import BATCH

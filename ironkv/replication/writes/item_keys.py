@@ -5,8 +5,6 @@ keys in a stream. So a SET can change that stream too, although the command does
 `recording` describes the change feeds, and is None if there are none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final
 

@@ -12,11 +12,9 @@ Sometimes the draft stops matching that data, for example after an aborted scrip
 The batch is then *cut* at that point, and its remaining items wait for the next entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Final, Protocol, TypeAlias, cast
+from typing import Final, Protocol, cast
 
 from ironkv.replication.writes.batch import PREPARED, RUNNING, Batch
 from ironkv.state.commands.table import Args
@@ -36,7 +34,7 @@ from ironkv.state.machine.items import (
 EFFECTS_PER_ENTRY: Final = 1 << 20
 """Bytes of effects and replies after which the remaining items of a batch wait for the next entry."""
 
-Followers: TypeAlias = Callable[[Callable[[], Sequence[Args | int]], int], Batch | None]
+type Followers = Callable[[Callable[[], Sequence[Args | int]], int], Batch | None]
 """Function that returns the items to insert right after a script, such as the pop of a blocked client.
 
 Its arguments are a function that returns the script's writes, and the database of the first write.

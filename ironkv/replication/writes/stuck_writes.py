@@ -21,8 +21,6 @@ A blocking pop gets no error, but the leader logs no further entry in that time.
 be cancelled when its worker times out and disconnects. Otherwise each retry would take a job with it.
 """
 
-from __future__ import annotations
-
 from ironkv.errors import OutOfSpace
 from ironkv.raft.delivery import WRITTEN_PER_MS
 from ironkv.replication.group import Group

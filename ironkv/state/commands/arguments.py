@@ -1,7 +1,5 @@
 """Argument parsing: integers, floats and expiry times, with Redis's strictness and error texts."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from math import isinf

@@ -5,8 +5,6 @@ file has the fields of COMMAND DOCS, in the order of the reply. It also has `tip
 note per key specification) for COMMAND INFO, and `syntax` for IronKV's reference pages.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable
 from functools import cache

@@ -1,7 +1,5 @@
 """Command statistics: calls, rejected calls, failures and latencies of one command on this node."""
 
-from __future__ import annotations
-
 from ironkv.histogram import SMALL, Histogram, bucket_of
 
 

@@ -1,7 +1,5 @@
 """Containers: commands such as CLIENT that consist of subcommands, and the replies of their HELP."""
 
-from __future__ import annotations
-
 from ironkv.errors import CommandError
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import Reply, Status

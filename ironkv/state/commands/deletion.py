@@ -1,7 +1,5 @@
 """Deletion of keys, with the keyspace notifications for it."""
 
-from __future__ import annotations
-
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.values import Structure
 

@@ -1,7 +1,5 @@
 """ECHO, the only connection command that needs no connection. `features.admin` has the others."""
 
-from __future__ import annotations
-
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.table import Args, Route, command
 

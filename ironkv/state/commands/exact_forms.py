@@ -14,11 +14,9 @@ LRANGE and LTRIM in one transaction, and the trim must not cut rescued elements 
 A capped list may therefore be too long after an undo, until the application trims it the next time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from ironkv.resp.replies import NULL_ARRAY, Reply
 from ironkv.state.commands.arguments import integer
@@ -44,19 +42,18 @@ CHOOSES: Final = OwnTrait("chooses")
 RESCUED: Final = b"rescued"
 """Consumer that holds the rescued entries of a stream, if their consumer group has read newer ones."""
 
-Run: TypeAlias = Callable[[], Reply]
+type Run = Callable[[], Reply]
 """Applies the write that an exact form watches, and returns the reply. Raises CommandError."""
-Repeat: TypeAlias = Callable[[Database, int], object]
+type Repeat = Callable[[Database, int], object]
 """Repeats the effect of a write in a database, at a time in Unix ms. Raises CommandError."""
-ExactForm: TypeAlias = Callable[[Database, Args, Run], Repeat | None]
+type ExactForm = Callable[[Database, Args, Run], Repeat | None]
 """Calls `Run` once. The result is None if this request chooses nothing, and can be repeated as it is."""
-Form = TypeVar("Form", bound=ExactForm)
 
 EXACT_FORMS: Final[dict[str, ExactForm]] = {}
 """Exact forms by the name of the command."""
 
 
-def exact_form_of(*names: str) -> Callable[[Form], Form]:
+def exact_form_of[Form: ExactForm](*names: str) -> Callable[[Form], Form]:
     """Return a decorator that registers the exact form of these commands."""
 
     def register(form: Form) -> Form:

@@ -8,8 +8,6 @@ A function gets the request, the index of its database, and the keys that client
 the number of added elements for each (database, key). It must not raise, even if the request is malformed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -16,8 +16,6 @@ For example, `2 keynum 0 1 1: RO access` describes the input keys of `ZUNIONSTOR
 argument 2, the number of keys is at offset 0, the first key is at offset 1, and the keys are 1 apart.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache, lru_cache

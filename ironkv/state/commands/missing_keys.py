@@ -8,8 +8,6 @@ A key that has expired but is still in memory does not count as missing. A DEL o
 memory and sends the keyspace notification `expired`. These are changes, so the DEL must be logged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

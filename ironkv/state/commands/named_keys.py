@@ -1,7 +1,5 @@
 """Helpers that find the keys of requests and of logged commands, even if these are malformed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 

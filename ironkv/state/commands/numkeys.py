@@ -1,7 +1,5 @@
 """Parsing of keys after their number: `LMPOP numkeys key …`, `ZUNIONSTORE destination numkeys key …`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ironkv.errors import CommandSyntaxError

@@ -5,21 +5,17 @@ heartbeats to its peers. `in_order` therefore distributes the elements into buck
 separately.
 """
 
-from __future__ import annotations
-
 import random
 from bisect import bisect
 from collections.abc import Callable, Collection
 from operator import itemgetter
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 BUCKET: Final = 1 << 15
 """Approximate number of elements that one call sorts."""
 
 
-def in_order(elements: Collection[T], key: Callable[[T], Any], descending: bool = False) -> list[T]:
+def in_order[T](elements: Collection[T], key: Callable[[T], Any], descending: bool = False) -> list[T]:
     """Return the same list as `sorted`. Many elements are distributed to buckets first."""
     if len(elements) <= BUCKET:
         return sorted(elements, key=key, reverse=descending)

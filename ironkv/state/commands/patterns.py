@@ -15,8 +15,6 @@ between two stars matches a fixed number of bytes, so its leftmost match is alwa
 uses atomic groups to rule out backtracking, so a pattern such as `*a*a*a*a*b` cannot take exponential time.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

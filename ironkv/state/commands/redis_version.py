@@ -1,7 +1,5 @@
 """The version of Redis that clients and scripts see."""
 
-from __future__ import annotations
-
 from typing import Final
 
 REDIS_VERSION: Final = "8.4.0"

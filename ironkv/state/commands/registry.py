@@ -4,8 +4,6 @@ It also builds `WRITE_HANDLERS`, in which the state machine looks up the handler
 entry.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.modules.registry import provided

@@ -10,8 +10,6 @@ rejected (`modules.shards.node.growth_check`). That report uses the same two fun
 rejecting requests in a sharded cluster must be added to them, or the report would miss it.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ shard before the request runs. So the functions here check again at that later m
 applied, when a read has waited for earlier writes, or when a script calls a command.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import CommandError, NotAvailable

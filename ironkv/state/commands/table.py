@@ -23,12 +23,10 @@ and `key_flags_of` must not raise an exception for a malformed request, but thei
 The other hooks may raise CommandError. `tests/rows` checks this rule for every command.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 from enum import Enum
-from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from ironkv.errors import OUT_OF_MEMORY, CommandError, FatalError, NotAvailable
 from ironkv.modules.registry import MODULES, UnknownData
@@ -48,16 +46,16 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-Args: TypeAlias = list[bytes]
+type Args = list[bytes]
 """A request as the client sent it, with the name first. Handlers must not change it, because it is logged."""
 
-Handler: TypeAlias = Callable[..., Reply]
+type Handler = Callable[..., Reply]
 """(Database, Args, now_ms) -> Reply for READ and WRITE, (client, Args) -> Reply for LOCAL.
 
 A command that `runs_on_leader` or `runs_lua` also takes the keyword `context` (`redis_call.Context`).
 """
 
-NoopCheck: TypeAlias = Callable[[Any, Sequence[Args]], list[Reply]]
+type NoopCheck = Callable[[Any, Sequence[Args]], list[Reply]]
 """Finds writes that would change nothing, such as SETNX of an existing key, so that they skip the log.
 
 It takes (database, requests), and returns the replies to the requests before the first one that may change
@@ -65,32 +63,30 @@ something. The requests have passed `Command.check`. Like a read, it may raise C
 ExpiryNotLogged.
 """
 
-Check: TypeAlias = Callable[[Args], Any]
+type Check = Callable[[Args], Any]
 """Parses the arguments, raises CommandError. It runs before a write is logged, so no malformed write is."""
 
-ShardRefusal: TypeAlias = Callable[[Args], CommandError | None]
+type ShardRefusal = Callable[[Args], CommandError | None]
 """Returns the error that a shard gives for a request because of its options, or None. Raises as `Check`."""
 
-Level: TypeAlias = int | Callable[[Args], int]
+type Level = int | Callable[[Args], int]
 """A feature level (`state.tables.feature_level`), or a function that returns it for a request."""
 
-Key: TypeAlias = tuple[int, bytes]
+type Key = tuple[int, bytes]
 """A key with the index of its database."""
 
-Filled: TypeAlias = dict[Key, int]
+type Filled = dict[Key, int]
 """The keys to which a write adds elements if it succeeds, each with the minimum number that it adds.
 
 The number must not be too high. Otherwise the pop of a blocked client could find nothing, and a later client
 could overtake that client.
 """
 
-Fills: TypeAlias = Callable[[Args, int, Collection[Key]], Filled]
+type Fills = Callable[[Args, int, Collection[Key]], Filled]
 """(request, index of its database, keys that clients wait for) -> the keys that it fills (`fills`)."""
 
-FindPrefixes: TypeAlias = Callable[[Tables, Args], tuple[Sequence[bytes], int]]
+type FindPrefixes = Callable[[Tables, Args], tuple[Sequence[bytes], int]]
 """(tables, request) -> (prefixes of the keys that it uses, `users.READ` or `users.WRITE` or both)."""
-
-F = TypeVar("F", bound=Handler)
 
 
 class RejectedName(bytes):
@@ -473,7 +469,7 @@ def every() -> list[Command]:
     return [each for command in commands() for each in (command, *command.subcommands.values())]
 
 
-def command(
+def command[F: Handler](
     name: str,
     arity: int,
     route: Route,
@@ -541,7 +537,7 @@ def command(
     return enter
 
 
-def noop_when(name: str, *, minimum: int) -> Callable[[F], F]:
+def noop_when[F: Handler](name: str, *, minimum: int) -> Callable[[F], F]:
     """Add the `NoopCheck` of a WRITE command. A no-op has at least `minimum` arguments, with the name."""
 
     def enter(check: F) -> F:
@@ -621,7 +617,7 @@ def allocation_of(*names: str) -> Callable[[Allocation], Allocation]:
     return enter
 
 
-def leader_handler_of(name: str) -> Callable[[F], F]:
+def leader_handler_of[F: Handler](name: str) -> Callable[[F], F]:
     """Add the function that decides on the leader which effects the log gets for a request."""
 
     def enter(handler: F) -> F:

@@ -16,8 +16,6 @@ Any other trait is declared and explained in the one module that tests it, which
 misspelled one.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NewType
 

@@ -10,11 +10,9 @@ has reached its expiry time. A read may find a key whose TTL has run out by the 
 exists. The read then raises ExpiryNotLogged, and must be repeated once such an entry has been applied.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from ironkv.errors import (
     LOCAL_FAILURES,
@@ -76,7 +74,7 @@ class Unlogged:
         """
 
 
-Part: TypeAlias = Args | int | Unlogged
+type Part = Args | int | Unlogged
 """A write, the index of the database for the following commands, or a command that is not logged."""
 
 

@@ -15,12 +15,10 @@ two minutes.
 The clock of the records is updated about every 50 ms, by `advance`. One such interval is called a *turn*.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import repeat
-from typing import Final, TypeAlias
+from typing import Final
 
 from ironkv.state.slots import SLOTS
 from ironkv.state.types.sparse_tables import shrink_if_sparse
@@ -259,5 +257,5 @@ class AccessFrequencies(_Records):
         self._of(slot)[key] = self._renewed[frequency]
 
 
-Accesses: TypeAlias = AccessTimes | AccessFrequencies
+type Accesses = AccessTimes | AccessFrequencies
 """The records of one database."""

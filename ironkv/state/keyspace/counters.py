@@ -1,7 +1,5 @@
 """Counters: the statistics of a keyspace. They belong to one process, and are not part of the state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec import Struct

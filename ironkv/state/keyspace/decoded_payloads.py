@@ -6,8 +6,6 @@ same object, but forks it before a later write, like any structure that it has n
 So the leader stores exactly what the followers decode.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ironkv.state.tables.encoding_limits import EncodingLimits

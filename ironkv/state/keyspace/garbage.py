@@ -18,8 +18,6 @@ its last use.
 Nothing here is replicated. Each node frees memory at its own pace, or immediately.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable
 from gc import get_referents

@@ -15,10 +15,8 @@ the sum that was just cached would be wrong, and nothing would drop it. Such cod
 which uses no cache.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence, Sized
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from ironkv.state.slots import SLOTS
 
@@ -27,10 +25,9 @@ BLOCKS: Final = [slice(first, first + BLOCK_SLOTS) for first in range(0, SLOTS, 
 """The slots of each block."""
 
 BySlot = Sequence[Sized | None]
-T = TypeVar("T")
 
 
-def in_block(by_slot: Sequence[T], block: int) -> Iterable[T]:
+def in_block[T](by_slot: Sequence[T], block: int) -> Iterable[T]:
     """Return the items of the per-slot list `by_slot` that belong to a block."""
     if type(by_slot) is list:
         return by_slot[BLOCKS[block]]

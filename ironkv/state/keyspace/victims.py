@@ -12,14 +12,12 @@ coldest keys together. That finds colder keys than many small samples do, so Iro
 rate while examining fewer keys.
 """
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import accumulate, compress, islice, repeat
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from ironkv.state.keyspace.keyspace import DATABASES, Database, Keyspace
 from ironkv.state.slots import SLOTS
@@ -55,7 +53,7 @@ POLICIES: Final[dict[str, Policy | None]] = {
 }
 """Policies by name, in the order in which Redis lists them."""
 
-Candidate: TypeAlias = tuple[int, int, bytes]
+type Candidate = tuple[int, int, bytes]
 """Index of a database, slot and key."""
 
 

@@ -5,8 +5,6 @@ but never a Python object. Python receives only strings and numbers. In particul
 script's result as MessagePack, because reading a Lua table from Python could run the script's metamethods.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import Any, Final

@@ -11,8 +11,6 @@ exception with pcall and keep running. Instead, they store the exception in `_pr
 abort the script.
 """
 
-from __future__ import annotations
-
 import ctypes
 import hashlib
 import logging

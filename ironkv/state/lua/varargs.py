@@ -9,8 +9,6 @@ Lua 5.1 reserves no stack space for these parameters, so a call that omits them 
 The body sees the same names and the same `...`, and no line number changes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

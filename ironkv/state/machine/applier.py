@@ -14,8 +14,6 @@ because it would otherwise hold different data. Any other exception is a bug, wh
 replicas, so that exiting would stop the cluster. The state machine has the replicas compare their data then.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, cast

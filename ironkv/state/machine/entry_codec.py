@@ -21,18 +21,16 @@ The writes in EFFECTS have already succeeded on the leader, so they are not expe
 (`state.commands.scripting.effects`). They also begin with an item that selects their database.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from ironkv.errors import FatalError, TooNew
 from ironkv.message_pack import FIRST_BYTES, Packed, UnpackError, pack_into, unpack, unpack_trusted
 
 VERSION: Final = 1
 WITH_RECEIPTS: Final = 2
-Item: TypeAlias = list[Any] | int
-Encoded: TypeAlias = Packed
+type Item = list[Any] | int
+Encoded = Packed
 """An item that is encoded already."""
 
 _SIZE_MAX: Final = 2**31 - 1

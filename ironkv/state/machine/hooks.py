@@ -5,17 +5,15 @@ on the replicated state, so all replicas, the replay after a restart and the off
 In a cluster that does not use these modules, no hook is active and none is called.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from ironkv.state.commands.table import Handler
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.tables.table import Table
 
-FindHandler: TypeAlias = Callable[[bytes], Handler | None]
+type FindHandler = Callable[[bytes], Handler | None]
 """Returns the handler for the name of a write, or None if `logged_handler` must find it."""
 
 

@@ -18,12 +18,10 @@ Every item except an int gets exactly one reply, so replies are matched to clien
 item is added to a batch together with its estimated cost (`replication.writes.proposals`).
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Sequence
 from enum import Enum
-from typing import Final, TypeAlias, cast
+from typing import Final, cast
 
 from ironkv.errors import ReplyError, internal_error
 from ironkv.resp.replies import Reply, size_of
@@ -34,9 +32,9 @@ from ironkv.state.commands.transactions import EXEC, Part, aborted
 from ironkv.state.keyspace.draft import Draft
 from ironkv.state.machine import entry_codec
 
-Write: TypeAlias = list[object]
+type Write = list[object]
 """A write in the form in which `state.machine.entry_codec` decodes it. Its name comes first."""
-Effect: TypeAlias = Sequence[object] | int
+type Effect = Sequence[object] | int
 """A command of `state.commands.scripting.effects`, or the index of the database for the following ones."""
 
 BYTE_NS: Final = 10
@@ -95,7 +93,7 @@ class Item:
         return result
 
 
-BatchItem: TypeAlias = Args | int | Item
+type BatchItem = Args | int | Item
 _EXEC_REQUEST: Final = [EXEC]
 
 
@@ -288,7 +286,7 @@ class Later(Enum):
     """It takes too long for the event loop."""
 
 
-Outcome: TypeAlias = Prepared | Args | Transaction | Later
+type Outcome = Prepared | Args | Transaction | Later
 """Result of running an item on a draft. After a mere dry run, it is the original write or transaction."""
 
 

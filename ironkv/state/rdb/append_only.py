@@ -8,8 +8,6 @@ and incremental files with the later commands. Older versions have a single file
 RDB format.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ and the result may hold an element in every second byte. So this module computes
 decompressed bytes and the number of elements, which it calls the payload's *extent*.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

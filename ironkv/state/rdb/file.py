@@ -17,8 +17,6 @@ A file begins with REDIS and a version of four digits. Records follow, each star
 Files of Valkey 9 begin with VALKEY and three digits. In these, 0xF3 marks slots that were being imported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 

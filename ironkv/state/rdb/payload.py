@@ -8,8 +8,6 @@ Redis 8.6 and later may put the byte 0xF3 and the key's module metadata before t
 FUNCTION DUMP, the type and the value are replaced by the byte 0xF5 and the source text for each library.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator
 from typing import Final

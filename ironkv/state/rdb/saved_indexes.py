@@ -14,8 +14,6 @@ This outline comes from the source code of RediSearch. It was checked against th
 8.0 in that project's tests, but none of those files has an alias.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple

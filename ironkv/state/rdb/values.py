@@ -6,8 +6,6 @@ Which types may be decoded depends on the cluster's *feature level*: a version n
 all nodes are upgraded and know the new types.
 """
 
-from __future__ import annotations
-
 from ironkv.modules.registry import UnknownData, omitted
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.modules import ModuleId

@@ -12,8 +12,6 @@ Redis 8.10 can store a hash with a *template*, which is a list of field names th
 hash either includes its template, or refers by number to a template earlier in the file.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.state.rdb.formats import listpack

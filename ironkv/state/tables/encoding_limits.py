@@ -9,8 +9,6 @@ before it applies a log entry. A global is used because a value has no reference
 limits would otherwise have to be passed with every change of an element.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, fields
 from typing import Final
 

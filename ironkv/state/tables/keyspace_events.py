@@ -4,8 +4,6 @@ Applications typically send this CONFIG SET themselves, once, to the node that t
 changed only that node, they would silently lose their notifications at the next failover.
 """
 
-from __future__ import annotations
-
 from ironkv.state.tables.table import Table, TableFields
 
 

@@ -4,8 +4,6 @@ Each library is stored with its source text and with the list of functions that 
 LIST needs to run no Lua code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from typing import Any, NamedTuple
 

@@ -5,8 +5,6 @@ SENTINEL commands for this name. So applications that use Sentinel only need to 
 IronKV nodes, and can keep their master name.
 """
 
-from __future__ import annotations
-
 from ironkv.state.tables.table import Table, TableFields
 
 

@@ -4,8 +4,6 @@ The table is kept only so that data from those versions still has the same diges
 `state.commands.scripting.refused_scripts` applies the old log entries that change it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from ironkv.state.tables.table import Table, TableFields

@@ -12,11 +12,9 @@ view of the keyspace, before it logs them. A draft shares each table with the re
 copies it. So a direct change would alter the leader's real state before anything is committed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ironkv.modules.registry import UnknownData, provided
 from ironkv.state.tables.encoding_limits import EncodingLimitsTable
@@ -31,8 +29,6 @@ from ironkv.state.tables.settings_users import SettingsUsersTable
 from ironkv.state.tables.table import Table, TableFields
 from ironkv.state.tables.users import UsersTable
 from ironkv.state.tables.views import Recording, SlotOwnership, Upstream
-
-T = TypeVar("T")
 
 
 class Tables:
@@ -69,18 +65,18 @@ class Tables:
         self._on_change = on_change
         self._below = below
 
-    def _store(self, table: Table[T], contents: T) -> None:
+    def _store[T](self, table: Table[T], contents: T) -> None:
         """Set the contents of a table, and its view. No other method does, so the two always agree."""
         vars(self)[table.name] = contents
         if table.view is not None:
             vars(self)[table.view] = table.as_view(contents)
 
-    def contents(self, table: Table[T]) -> T:
+    def contents[T](self, table: Table[T]) -> T:
         """Return the contents of a table, for code that loops over `TABLES`."""
         contents: T = vars(self)[table.name]
         return contents
 
-    def replace(self, table: Table[T], contents: T) -> None:
+    def replace[T](self, table: Table[T], contents: T) -> None:
         """Give a table new contents. An assignment to its attribute does the same."""
         before = vars(self)[table.name]
         self._store(table, contents)
@@ -88,7 +84,7 @@ class Tables:
             self._on_change(table, before)
 
     @contextmanager
-    def changing(self, table: Table[T]) -> Iterator[T]:
+    def changing[T](self, table: Table[T]) -> Iterator[T]:
         """Yield the contents of a table to be changed in place, and report the change afterwards."""
         contents = self.contents(table)
         if self._below is not None and contents is self._below.contents(table):

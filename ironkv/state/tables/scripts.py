@@ -4,8 +4,6 @@ Redis keeps this cache on each server. Here it is replicated, so that EVALSHA st
 As in Redis, FLUSHALL keeps the scripts.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from hashlib import sha1
 from typing import Final

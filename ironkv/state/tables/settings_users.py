@@ -3,8 +3,6 @@
 `state.commands.acl.user_edits` has the rules for an edit, and `features.acl.edited_users` logs it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 

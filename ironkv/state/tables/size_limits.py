@@ -8,8 +8,6 @@ The limits are constants instead of settings, because all replicas must agree on
 new feature level, so that it takes effect only when all nodes are upgraded.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import LimitExceeded

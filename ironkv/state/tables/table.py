@@ -16,21 +16,17 @@ below. These methods also copy a table for a *draft*, the private view of the ke
 runs a script before logging its writes. design/recipes.md shows how to add a table.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Container, Iterable
 from copy import deepcopy
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, Self, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Self, overload
 
-T = TypeVar("T")
-
-TableFields: TypeAlias = dict[bytes, Any]
+type TableFields = dict[bytes, Any]
 """Named values that MessagePack can encode. The fields of all tables share one map in a snapshot."""
 
 
-class Table(ABC, Generic[T]):
+class Table[T](ABC):
     """Description of a table whose contents have the type T."""
 
     name: str
@@ -106,7 +102,7 @@ class Table(ABC, Generic[T]):
         """Return the object that the core reads as `view`, or None if the feature is not in use."""
         return contents
 
-    def check_swap(self, contents: T, databases: Container[int]) -> None:
+    def check_swap(self, contents: T, databases: Container[int]) -> None:  # noqa: B027
         """Raise CommandError if SWAPDB must not swap the databases with these indexes."""
 
     def obstacle_to_sharding(self, contents: T) -> str:

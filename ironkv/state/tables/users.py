@@ -6,8 +6,6 @@ This file has only the data classes. `state.commands.acl.rules` parses the rules
 https://redis.io/docs/latest/operate/oss_and_stack/management/security/acl/
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cached_property

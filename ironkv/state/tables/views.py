@@ -14,8 +14,6 @@ in use:
 A view is computed only from the table's contents, so it is the same on every replica.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Final, Protocol
 

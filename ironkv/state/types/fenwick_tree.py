@@ -8,8 +8,6 @@ rare, because it takes hundreds of insertions to add one block.
 https://en.wikipedia.org/wiki/Fenwick_tree
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ironkv.state.types.overlay import layered_list

@@ -9,15 +9,13 @@ The formulas follow those of Redis operation by operation, so that scores, the o
 digits are identical.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from array import array
 from collections.abc import Sequence
 from math import isfinite, nan, pi, sqrt
 from types import ModuleType
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from ironkv.state.types import portable_math
 from ironkv.state.types.recent import recent
@@ -54,7 +52,7 @@ class GeoPoint(NamedTuple):
     latitude: float
 
 
-Place: TypeAlias = tuple[float, float]
+type Place = tuple[float, float]
 """A `GeoPoint`, or a plain pair of its numbers, which takes less time to make."""
 
 

@@ -20,8 +20,6 @@ because dumps and replicas are compared byte by byte. The estimator is that of O
 https://arxiv.org/abs/1702.01284.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from math import floor, inf, sqrt

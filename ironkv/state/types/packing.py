@@ -26,8 +26,6 @@ members of a small intset are numbers. A compressed value is `_COMPRESSED_HEAD`,
 array of the items.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from struct import Struct

@@ -9,8 +9,6 @@ A fixed-point number is the real value multiplied by `ONE`. The arcsine starts f
 library, but corrects it until the remaining error is too small to affect the rounded result.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -6,8 +6,6 @@ and one for each compressed run of bytes without a branch. This module counts th
 alone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Final

@@ -5,19 +5,15 @@ cached object can keep a whole arena of Python's allocator from being returned t
 node clears all these caches when it returns memory (`features.memory.defragmenter`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any, Final, TypeVar, cast
-
-F = TypeVar("F", bound=Callable[..., Any])
+from typing import Any, Final, cast
 
 clearers: Final[list[Callable[[], None]]] = []
 """The function that clears each cache."""
 
 
-def recent(maximum: int | None) -> Callable[[F], F]:
+def recent[F: Callable[..., Any]](maximum: int | None) -> Callable[[F], F]:
     """Return a decorator that keeps up to `maximum` results of a pure function, or all of them."""
 
     def decorate(function: F) -> F:

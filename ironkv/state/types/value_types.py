@@ -5,10 +5,8 @@ type, add its entry to `_ENTRIES`. An optional module lists its types in `Module
 other lookup tables in this file are derived from those two lists.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from ironkv.modules.registry import provided
 from ironkv.resp.keyspace_events import GENERIC_EVENTS
@@ -22,8 +20,6 @@ from ironkv.state.types.definitions.zset_type import SortedSetType
 from ironkv.state.types.field_expiry import ExpiringHash
 from ironkv.state.types.values import Value
 
-K = TypeVar("K")
-
 STRING: Final = StringType()
 _ENTRIES: Final[tuple[ValueType, ...]] = (
     STRING,
@@ -36,7 +32,7 @@ _ENTRIES: Final[tuple[ValueType, ...]] = (
 )
 
 
-def _index(keys_of: Callable[[ValueType], Iterable[K]]) -> dict[K, ValueType]:
+def _index[K](keys_of: Callable[[ValueType], Iterable[K]]) -> dict[K, ValueType]:
     """Return the entries by each of their keys. Raises ValueError if two entries claim the same key."""
     found: dict[K, ValueType] = {}
     for entry in _ENTRIES:

@@ -13,15 +13,11 @@ example, the hash {a: 1, b: 2} has two elements and the four items a, 1, b, 2. T
 *pieces*, which are lists of consecutive items.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import Any, ClassVar, Final, Protocol, Self, TypeAlias, TypeVar
+from typing import Any, ClassVar, Final, Protocol, Self
 
 from ironkv.message_pack import pack_fast, unpack_trusted
 from ironkv.state.integers import is_int64
-
-T = TypeVar("T")
 
 EMBEDDED_MAX: Final = 44
 """Maximum bytes of a string that Redis embeds in its object (OBJ_ENCODING_EMBSTR_SIZE_LIMIT)."""
@@ -80,7 +76,7 @@ class Structure(Protocol):
         """
 
 
-Value: TypeAlias = Any
+type Value = Any
 """Bytes for a string, else a Structure; in a slot also a `PackedValue`. Never None.
 
 The alias is `Any`, so that a check of `type(value) is bytes` narrows it.
@@ -102,7 +98,7 @@ def encoding(value: Value) -> bytes:
     return b"embstr" if len(value) <= EMBEDDED_MAX else b"raw"
 
 
-def unshared(items: list[T]) -> list[T]:
+def unshared[T](items: list[T]) -> list[T]:
     """Return a deep copy of a list of strings or numbers, so that COPY really allocates new memory.
 
     If the copy shared its string objects with the original, it would take almost no memory, so COPY would

@@ -14,8 +14,6 @@ A command that checks a limit must not have the flag `+plain` in the command tab
 such commands without a dry run.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 

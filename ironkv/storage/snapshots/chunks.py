@@ -4,8 +4,6 @@ The data is organized in *slot groups* of eight hash slots. This module also com
 group.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from ironkv.state.keyspace import slot_codec

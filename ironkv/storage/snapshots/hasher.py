@@ -6,8 +6,6 @@ same time as a snapshot. That matters because a busy node is taking a snapshot m
 otherwise miss many comparisons.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

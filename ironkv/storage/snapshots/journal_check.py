@@ -8,8 +8,6 @@ The exception is a snapshot that was received from the leader. It may be ahead o
 crashed while installing it.
 """
 
-from __future__ import annotations
-
 from ironkv.storage.journal import Journal
 from ironkv.storage.snapshots.store import SnapshotStore
 

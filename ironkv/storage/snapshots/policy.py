@@ -16,8 +16,6 @@ If the disk is small or nearly full, `fit` lowers the configured sizes.
 The *journal* is the Raft log on disk. A *manifest* is the record that describes a complete snapshot.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from math import inf

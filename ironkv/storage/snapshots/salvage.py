@@ -9,14 +9,11 @@ its complete value or not at all.
 Only the offline tools use this module, because it reads the whole file into memory.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import product
 from pathlib import Path
-from typing import TypeAlias
 
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import DATABASES, Keyspace
@@ -36,9 +33,9 @@ from ironkv.storage.snapshots.store import (
     open_record,
 )
 
-Image: TypeAlias = dict[int, Record]
+type Image = dict[int, Record]
 """Intact records of one slot group, by chunk number."""
-ImageId: TypeAlias = tuple[SlotGroup, int]
+type ImageId = tuple[SlotGroup, int]
 """An image's slot group, and the index of the snapshot that wrote it. LMDB stores images in this order."""
 
 

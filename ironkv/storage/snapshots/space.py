@@ -3,13 +3,11 @@
 A snapshot consists of *images*, each with the encoded keys of one *slot group* of eight hash slots.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
-GroupBytes: TypeAlias = Counter[tuple[int, int]]
+type GroupBytes = Counter[tuple[int, int]]
 """Bytes on disk by (database, slot group)."""
 
 RECORD_OVERHEAD: Final = 32

@@ -34,8 +34,6 @@ A *record* is a piece of a snapshot as it is stored in LMDB. The *manifest* desc
 includes the *digest*, a hash of all its data.
 """
 
-from __future__ import annotations
-
 import logging
 from bisect import bisect_left
 from collections.abc import Callable, Iterator

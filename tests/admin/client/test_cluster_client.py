@@ -1,7 +1,5 @@
 """The client of a cluster, before nodes that a test controls, and before a real node with a busy script."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Failures of connections: their messages, and their effect on other connections of the same thread."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The one classification of errors, and a guard against a second one."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

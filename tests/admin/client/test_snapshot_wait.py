@@ -1,7 +1,5 @@
 """A tool waits for a snapshot as long as the node reports progress."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock

@@ -4,8 +4,6 @@ docs/under-faults.md describes the runs. The exit status is 1 if an application 
 than a pause on IronKV, or if a run was not possible, and 2 if a program is missing. This needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil

@@ -1,7 +1,5 @@
 """The rule that judges IronKV, and the results as Markdown."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The columns of the comparison: each store, and what the libraries need to reach it."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The rule and the tables of `python -m tests.applications.sentinel`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

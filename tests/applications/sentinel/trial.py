@@ -1,7 +1,5 @@
 """One run: the job queues share a new deployment on three hosts, whose primary meets one fault."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

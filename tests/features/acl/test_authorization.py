@@ -1,7 +1,5 @@
 """ACLs on replicated nodes: passwords, users, permissions, and attempts to bypass them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """ACL rules, compared with a real Redis: which ones are rejected, and what they allow."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

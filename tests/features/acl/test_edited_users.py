@@ -1,7 +1,5 @@
 """An edit of the users in the settings takes effect, and so do those users after a restore."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Users from `aclfile` and `user` lines, and the names that rules may use."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

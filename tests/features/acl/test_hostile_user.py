@@ -4,8 +4,6 @@ The requests are generated from the command table, the documented arguments and 
 commands are covered. The attacker is even told the id of a session, which is a secret in real life.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from hashlib import sha1
 from typing import Any

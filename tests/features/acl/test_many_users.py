@@ -1,7 +1,5 @@
 """The work for a change of one user does not grow with the number of other users."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """What a command or an edit has revoked stays revoked, whatever settings the nodes start with later."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

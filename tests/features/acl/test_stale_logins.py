@@ -1,7 +1,5 @@
 """Logins at a node whose users are old."""
 
-from __future__ import annotations
-
 import shutil
 from functools import partial
 

@@ -1,7 +1,5 @@
 """CLIENT, for its own connection and for others. test_connection compares errors with Redis."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.features.session import Session

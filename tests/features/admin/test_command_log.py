@@ -1,7 +1,5 @@
 """COMMANDLOG: slow commands, large requests and large replies."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.node.virtual import Maker

@@ -1,7 +1,5 @@
 """CONFIG: settings under the names of Redis, and errors for those that cannot be changed."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from pathlib import Path

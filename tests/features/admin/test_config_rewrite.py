@@ -1,7 +1,5 @@
 """CONFIG REWRITE: the file has the changed settings, and is otherwise unchanged."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

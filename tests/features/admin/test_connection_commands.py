@@ -1,7 +1,5 @@
 """Connection commands (HELLO, SELECT, CLIENT, RESET, QUIT), compared with a real Redis where possible."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.state.commands.redis_version import REDIS_VERSION

@@ -1,7 +1,5 @@
 """DEBUG, WAITAOF, FAILOVER, RAFT and SHUTDOWN: commands about the node itself."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import encode

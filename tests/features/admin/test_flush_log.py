@@ -1,7 +1,5 @@
 """Each node logs the entry of a flush."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands that write a host into the log accept only host names and addresses."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import encode

@@ -1,7 +1,5 @@
 """INFO and ROLE: the fields of Redis, with the values of this node."""
 
-from __future__ import annotations
-
 import mmap
 import time
 from pathlib import Path

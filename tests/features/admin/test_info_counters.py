@@ -3,8 +3,6 @@
 Each difference is listed here, and explained in docs/compatibility.md.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

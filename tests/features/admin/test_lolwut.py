@@ -1,7 +1,5 @@
 """LOLWUT: plain text with both versions, for any requested version."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.state.commands.redis_version import REDIS_VERSION

@@ -1,7 +1,5 @@
 """SYNC: a client gets the state as an RDB file."""
 
-from __future__ import annotations
-
 import io
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """SAVE, BGSAVE and backups that arrive while a snapshot is in progress."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest import mock

@@ -1,7 +1,5 @@
 """Audit log: each way of a command leaves one record, on the node that the client used."""
 
-from __future__ import annotations
-
 import json
 import urllib.error
 import urllib.request

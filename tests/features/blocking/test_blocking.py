@@ -1,7 +1,5 @@
 """Blocking commands: clients are served in Redis's order, and leader changes lose no elements."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """XREADGROUP with BLOCK and CLAIM: it also waits for pending entries to become idle."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Thousands of blocked clients: each one that Redis would serve is served, and the others cost nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 from unittest import mock

@@ -1,7 +1,5 @@
 """Open discovery: what a client without a password can do, and what it cannot."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.config.settings import Settings

@@ -1,7 +1,5 @@
 """Followers in `redirect` mode: requests without keys, and what they serve after READONLY."""
 
-from __future__ import annotations
-
 from hashlib import sha1
 
 import pytest

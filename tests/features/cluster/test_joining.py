@@ -1,7 +1,5 @@
 """RAFT JOIN: what the proof of the cluster secret allows, and what a stranger can do without it."""
 
-from __future__ import annotations
-
 import shutil
 from typing import Any
 

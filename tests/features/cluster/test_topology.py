@@ -1,7 +1,5 @@
 """CLUSTER and SENTINEL: the members, in the form that clients of Redis Cluster and Sentinel expect."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.config.settings import Settings

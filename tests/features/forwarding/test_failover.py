@@ -1,7 +1,5 @@
 """Exactly once through a change of leader, for the clients of a follower and of the former leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from unittest.mock import Mock

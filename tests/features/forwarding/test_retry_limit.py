@@ -1,7 +1,5 @@
 """A request that costs two leaders is not sent to a third (`request_rules.retry_limit`)."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any

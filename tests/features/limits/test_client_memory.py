@@ -1,7 +1,5 @@
 """The sum of replies: a client that does not read cannot exhaust the memory, and one that reads gets all."""
 
-from __future__ import annotations
-
 import resource
 import sys
 from pathlib import Path

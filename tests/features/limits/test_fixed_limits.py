@@ -1,7 +1,5 @@
 """A limit that no setting raises aborts the whole transaction or script, like any other limit."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

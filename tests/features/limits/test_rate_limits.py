@@ -1,7 +1,5 @@
 """Rate limits: commands and bytes per second, by address and by user."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

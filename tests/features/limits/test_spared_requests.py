@@ -1,7 +1,5 @@
 """No rate limit closes the connection of a client that has logged in."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Periodic checks of clients: idle ones, slow ones, their buffers, and their throughput."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

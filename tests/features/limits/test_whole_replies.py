@@ -1,7 +1,5 @@
 """A request that meets a limit changes nothing: the client gets the whole reply, or an error and its data."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import encode

@@ -1,7 +1,5 @@
 """A node must be able to return the memory that it has freed. Each test needs a new process."""
 
-from __future__ import annotations
-
 import platform
 import re
 import subprocess

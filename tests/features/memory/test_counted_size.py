@@ -1,7 +1,5 @@
 """`maxmemory` limits the counted size of the data: overwrites cost nothing, and the whole limit is usable."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from unittest import mock

@@ -1,7 +1,5 @@
 """Requests and closed connections leave nothing that only Python's cycle collector could free."""
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import weakref

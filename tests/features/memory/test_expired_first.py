@@ -1,7 +1,5 @@
 """A full node frees its expired keys before it evicts a key or refuses a write."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import encode

@@ -1,7 +1,5 @@
 """Huge pages: which memory is moved, and when."""
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import threading

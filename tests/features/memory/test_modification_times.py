@@ -1,7 +1,5 @@
 """The LRM policies evict the keys that were not written for the longest time, however often they are read."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.state.keyspace.accesses import ModificationTimes

@@ -1,7 +1,5 @@
 """A node keeps collections unpacked while it has memory to spare, and plans for the time to unpack them."""
 
-from __future__ import annotations
-
 import itertools
 from types import SimpleNamespace
 from typing import Any

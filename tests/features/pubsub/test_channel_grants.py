@@ -1,7 +1,5 @@
 """A resumed subscriber gets no message from before its user was allowed to subscribe."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.resp.positions import LOG

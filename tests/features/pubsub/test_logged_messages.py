@@ -1,7 +1,5 @@
 """Messages in the log: every node delivers them to its own subscribers when it applies their entry."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Thousands of patterns: those with another prefix cost nothing, and the others only slow writers down."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

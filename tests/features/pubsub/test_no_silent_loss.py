@@ -1,7 +1,5 @@
 """A subscriber gets every message, or its connection is closed. Publishers wait for slow nodes."""
 
-from __future__ import annotations
-
 import sys
 from unittest import mock
 

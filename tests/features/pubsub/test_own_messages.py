@@ -1,7 +1,5 @@
 """Messages published by a client's own commands: sent after the reply, as in Redis since 7.2."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import encode

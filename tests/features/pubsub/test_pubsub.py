@@ -1,7 +1,5 @@
 """Pub/sub on real nodes in virtual time: delivery, order and encoding of messages."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import encode

@@ -1,7 +1,5 @@
 """Pub/sub compared with a real redis-server: after each command, the bytes that every client receives."""
 
-from __future__ import annotations
-
 import io
 import random
 from typing import Any

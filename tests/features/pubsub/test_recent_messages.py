@@ -1,7 +1,5 @@
 """The messages that a node keeps for resuming subscribers: never a silent gap, and a bounded size."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 

@@ -1,7 +1,5 @@
 """Counts of subscribers: every node knows those of the whole cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Drafts on real nodes: all replicas reach the state that a script has seen."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

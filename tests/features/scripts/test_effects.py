@@ -1,7 +1,5 @@
 """Script effects: the log holds all changes by scripts and by transactions with scripts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Function libraries in a cluster: equal on all nodes after failovers, restarts and snapshots."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The local variables of a function library never show a call whose writes were discarded."""
 
-from __future__ import annotations
-
 from tests.features.scripts.test_functions import ask
 from tests.node.virtual import Cluster, VirtualNode
 

@@ -1,7 +1,5 @@
 """SCRIPT DEBUG: a client that has asked for a debugger must not run its script for real."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.node.virtual import Maker

@@ -3,8 +3,6 @@
 The tests run real nodes in virtual time.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

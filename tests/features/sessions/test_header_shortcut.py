@@ -1,7 +1,5 @@
 """The shortcut for the header of a request group must do exactly what the request loop does with it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

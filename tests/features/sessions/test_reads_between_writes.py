@@ -1,7 +1,5 @@
 """Reads between the writes of a request group: they run on a draft, and the log keeps their replies."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.replication.writes import preparation

@@ -1,7 +1,5 @@
 """Sessions as a proxy uses them, on the client port."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.features.sessions import sessions

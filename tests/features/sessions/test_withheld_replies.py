@@ -1,7 +1,5 @@
 """The replies of administrative commands stay out of the log, and all other replies survive a failover."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Client-side caching on leaders and followers: no client keeps a stale value."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 from unittest import mock

@@ -1,7 +1,5 @@
 """Client-side caching compared with a real redis-server: what every client receives after each command."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 A transaction runs completely or not at all, and does not run if a watched key changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Random transactions of two clients: after each step, the replies must equal those of a real Redis."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The Python side of the protocol that `__init__` describes."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

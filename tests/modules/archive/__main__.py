@@ -5,8 +5,6 @@
 `--scale` multiplies all durations and sizes, and the nodes' thresholds for snapshots with them. Rates stay.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

@@ -3,8 +3,6 @@
 On a busy machine, the imports of a new uploader alone can take the usual five seconds.
 """
 
-from __future__ import annotations
-
 from ironkv.__main__ import main
 from ironkv.modules.archive.node import uploader_supervisor
 

@@ -1,7 +1,5 @@
 """A real S3 server on loopback: Garage, which `.ci/run` installs from conda-forge. It checks signatures."""
 
-from __future__ import annotations
-
 import secrets
 import subprocess
 from pathlib import Path

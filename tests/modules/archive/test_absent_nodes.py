@@ -1,7 +1,5 @@
 """The uploader among real nodes and shards that are down or frozen."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Iterator, Sequence

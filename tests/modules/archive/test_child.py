@@ -1,7 +1,5 @@
 """Real nodes with `archive.url`, which run the uploader as their child."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

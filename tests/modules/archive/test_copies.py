@@ -1,7 +1,5 @@
 """Copies of the nodes' disks that have the original's archive, in virtual time."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

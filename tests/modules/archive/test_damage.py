@@ -1,7 +1,5 @@
 """An archive with a missing, damaged, foreign or reordered object: it is named, and nothing is restored."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Which snapshots count as old enough that the objects before them are deleted."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Real shards that are replaced or set back: what the archive has, and what a restore takes."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`ironkv restore --journal` reaches the requested point, or says that it does not."""
 
-from __future__ import annotations
-
 from itertools import count
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The nodes' side of an archive, in virtual time: entries, marks, the lag, and what the journal keeps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

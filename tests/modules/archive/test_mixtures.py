@@ -1,7 +1,5 @@
 """Segments that overlap, as they do when two uploaders have run at the same time after a failover."""
 
-from __future__ import annotations
-
 import io
 import threading
 import tracemalloc

@@ -1,7 +1,5 @@
 """A separate uploader that is given the address of another cluster, such as a test restore."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

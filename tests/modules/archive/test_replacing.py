@@ -1,7 +1,5 @@
 """A tool deletes or overwrites only what it has made, or what the operator has named."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

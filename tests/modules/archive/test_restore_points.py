@@ -1,7 +1,5 @@
 """Choice of each slot's copy, for every combination of cuts through runs of moves that end in any way."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 from itertools import product

@@ -1,7 +1,5 @@
 """Clusters that are restored or recovered, and continue under the same URL: their folders, and the choice."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import closing

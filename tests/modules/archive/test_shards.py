@@ -1,7 +1,5 @@
 """Backup, archive and restore of a sharded cluster of real nodes, while slots move under writes."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from argparse import Namespace

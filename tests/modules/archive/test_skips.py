@@ -1,7 +1,5 @@
 """A restore leaves out what `ironkv skip` has removed, although the archive has the original entry."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

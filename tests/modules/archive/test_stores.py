@@ -1,7 +1,5 @@
 """Buckets with versioning, malformed variables of a store, and private keys with a passphrase."""
 
-from __future__ import annotations
-
 import os
 import threading
 from contextlib import closing

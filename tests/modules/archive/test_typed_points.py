@@ -1,7 +1,5 @@
 """`ironkv restore` explains the point that it was given, and reads an archive that was copied on a Mac."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

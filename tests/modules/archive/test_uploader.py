@@ -1,7 +1,5 @@
 """`ironkv archive` with real nodes: a directory, a real S3 server, and the traps of other such tools."""
 
-from __future__ import annotations
-
 import http.server
 import io
 import secrets

@@ -6,8 +6,6 @@ A line of the file is [protocol, request, reply]. The reply is as it came over t
 strings are bytes in Latin-1.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import socket

@@ -1,7 +1,5 @@
 """Bloom filters without a node: their error rate, their limits, and the cost of a draft."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import tracemalloc

@@ -1,7 +1,5 @@
 """Bloom filters on nodes: failures, memory, the feature level, permissions and migrations."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """IronKV gives the answers of RedisBloom 8.8.0, byte for byte, and its filters have the same bits."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections.abc import Callable

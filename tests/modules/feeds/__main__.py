@@ -1,7 +1,5 @@
 """Command that runs the campaign on real nodes. See `--help`."""
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 import time

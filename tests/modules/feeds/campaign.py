@@ -6,8 +6,6 @@ restored archive must have the digests of that replay. Last, the readers continu
 restored to an earlier time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

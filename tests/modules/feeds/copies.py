@@ -1,10 +1,8 @@
 """Copies of keys that are built from a change feed, and their comparison with the store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Mapping
 from itertools import compress
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from ironkv.modules.feeds.client import FeedInfo, FeedRecord
 from ironkv.modules.feeds.state.change_feeds import ChangeFeed, FeedRule
@@ -21,8 +19,8 @@ from ironkv.state.types.value_types import type_of
 from ironkv.state.types.values import Value
 from tests.sim.checks import must
 
-Args: TypeAlias = list[bytes]
-Dialogue: TypeAlias = Generator[list[Args], list[Any]]
+type Args = list[bytes]
+type Dialogue = Generator[list[Args], list[Any]]
 """Yields reads, and is sent their replies. After an error, its driver sends the same reads again."""
 
 _SLOT_NUMBERS = list(range(SLOTS))
@@ -44,7 +42,7 @@ class KeyCopy(NamedTuple):
         return cls(value_type.name, contents, deadline_ms)
 
 
-Copies: TypeAlias = dict[bytes, KeyCopy]
+type Copies = dict[bytes, KeyCopy]
 
 
 def copy_of_key(database: Database, key: bytes) -> KeyCopy | None:

@@ -1,7 +1,5 @@
 """No writing command of the table changes a key without a record, by whichever path it is applied."""
 
-from __future__ import annotations
-
 import inspect
 import itertools
 import sys

@@ -1,7 +1,5 @@
 """Change feeds on virtual nodes. The numbered traps are those of the module's DESIGN.md."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Rules and records, on a state machine without a node. The numbered traps are those of DESIGN.md."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

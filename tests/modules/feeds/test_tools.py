@@ -1,7 +1,5 @@
 """Change feeds on real nodes: the guide's examples, the command line, and the short campaign."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

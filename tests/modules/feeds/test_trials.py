@@ -1,7 +1,5 @@
 """The trials, which the simulated histories and the campaign send, cover each writing command."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -5,12 +5,10 @@ the same key. So a trial has keys of its own, which an earlier request has prepa
 trial for each writing command of the table, and that each trial makes a record.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from hashlib import sha1
 from random import Random
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from ironkv.state.commands.table import Args, find
 from ironkv.state.rdb import payload
@@ -104,7 +102,7 @@ FORMS: Final = ("alone", "repeated", "MULTI", "EVAL", "EVALSHA", "FCALL")
 """Ways to send a trial. Repeated commands take the path of bulks, if they have one."""
 REPETITIONS: Final = 4
 
-Commands: TypeAlias = list[Args]
+type Commands = list[Args]
 
 
 class Trial(NamedTuple):

@@ -4,8 +4,6 @@ The model changes Python objects in place, and shares no code with IronKV: it ge
 steps, and never parses one. It knows paths with `$` only, and replies in RESP2 as hiredis returns them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from copy import deepcopy

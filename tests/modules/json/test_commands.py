@@ -1,7 +1,5 @@
 """What the recorded answers do not show: limits, numbers, atomic failures, and the formats of RDB."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import struct

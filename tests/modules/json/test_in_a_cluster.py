@@ -1,7 +1,5 @@
 """JSON commands on nodes: admission, scripts, transactions, permissions and events."""
 
-from __future__ import annotations
-
 import builtins
 import errno
 from pathlib import Path

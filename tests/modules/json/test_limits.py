@@ -1,7 +1,5 @@
 """The leader's limits on the size of a document and on the paths of an index. Apply has neither."""
 
-from __future__ import annotations
-
 import tracemalloc
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """JSON.MSET with many paths in one document scans it once, and gives the results of single edits."""
 
-from __future__ import annotations
-
 import random
 
 from ironkv.modules.json.state import nodes, open_document, paths

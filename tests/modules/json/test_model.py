@@ -1,7 +1,5 @@
 """Long sequences of commands agree with a plain model."""
 
-from __future__ import annotations
-
 from random import Random
 
 import hiredis

@@ -5,8 +5,6 @@ the reply. Strings are bytes in Latin-1, and an error is {"error": text}. After 
 reads the whole document.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 At the end, every key must have the type, the value and the deadline that it has at the source.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

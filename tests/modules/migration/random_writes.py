@@ -1,7 +1,5 @@
 """Random commands for the source of a migration."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from tests.state.commands.compare import written_out

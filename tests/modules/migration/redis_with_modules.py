@@ -4,8 +4,6 @@ The replies to FT.INFO, the data of the module in an RDB file and the forms in t
 code of RediSearch 8.0 to 8.10. None of them was recorded from a real server.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import socket

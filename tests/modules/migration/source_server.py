@@ -1,7 +1,5 @@
 """A real Redis or Valkey as the source of a migration."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Iterator

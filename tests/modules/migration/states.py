@@ -1,7 +1,5 @@
 """All that a server holds, read by commands, in a form that is equal for Redis, Valkey and IronKV."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator
 from typing import Any

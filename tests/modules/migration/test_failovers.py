@@ -1,7 +1,5 @@
 """Failovers and losses of the source, in virtual time. The test plays the link and the Sentinels."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """State of a migration: which effects apply, who may write, and when keys expire."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An import or a migration names the JSON documents above the cluster's limit, and stops."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from unittest import mock

@@ -1,7 +1,5 @@
 """Progress of a transfer, as the leader reports it and `ironkv` shows it."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

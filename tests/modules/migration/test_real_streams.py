@@ -5,8 +5,6 @@ does not replicate everything, such as the delivery counts of entries that a con
 `IRONKV_EXAMPLES=3000` runs more random commands than usual, as `tools/test --nightly` does.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """JSON documents and search indexes on their way in and out. The source is scripted, and the node is real."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Sessions with a source that the test plays: both forms of the transfer, and broken ones."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import socket

@@ -1,7 +1,5 @@
 """Parts of the replication stream: their boundaries, offsets and errors."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import encode

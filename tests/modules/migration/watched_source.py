@@ -1,7 +1,5 @@
 """A real Redis with two replicas and three Sentinels, as the source of a migration."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence

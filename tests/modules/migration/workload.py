@@ -1,7 +1,5 @@
 """Keys and writers at the source of a migration, and the comparison of both servers afterwards."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The rows of the FT commands."""
 
-from __future__ import annotations
-
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.routing import NEEDS_ALL_SLOTS
 from ironkv.state.commands.scripting.redis_call import MISSING_IN_SCRIPTS

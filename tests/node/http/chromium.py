@@ -4,8 +4,6 @@ It does only what the console's tests need: open a page, evaluate JavaScript, cl
 protocol: https://chromedevtools.github.io/devtools-protocol/
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools

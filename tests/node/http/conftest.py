@@ -1,7 +1,5 @@
 """Cluster with HTTP ports, shared by all tests here that only read."""
 
-from __future__ import annotations
-
 import base64
 import json
 import urllib.error

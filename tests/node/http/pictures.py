@@ -1,7 +1,5 @@
 """Screenshots of the console for the documentation: python -m tests.node.http.pictures writes docs/images."""
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -1,7 +1,5 @@
 """Command line of the console: the same text as redis-cli, and writes only with a token."""
 
-from __future__ import annotations
-
 import subprocess
 import urllib.error
 import urllib.request

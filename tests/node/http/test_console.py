@@ -1,7 +1,5 @@
 """Routes of the console: the files of the page, access, and changes of members."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

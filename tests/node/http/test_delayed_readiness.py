@@ -1,7 +1,5 @@
 """`/readyz?min_ready_s=30` waits once after the start of a node."""
 
-from __future__ import annotations
-
 from ironkv.node.http import health
 
 

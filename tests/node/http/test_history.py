@@ -1,7 +1,5 @@
 """History of the nodes for the console's charts, without a node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

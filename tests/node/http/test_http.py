@@ -1,7 +1,5 @@
 """HTTP port of real nodes over real sockets: metrics, probes, access, hostile clients."""
 
-from __future__ import annotations
-
 import http.client
 import os
 import socket

@@ -1,7 +1,5 @@
 """The console in an incident, in Chromium: queues that move, nodes that fail, and an operator in a hurry."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A command of the console ends with its HTTP connection, and a hopeless removal is refused immediately."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import http.client

@@ -1,7 +1,5 @@
 """Survey of the keys for the console."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

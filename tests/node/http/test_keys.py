@@ -1,7 +1,5 @@
 """Key browser and editor of the console, through their HTTP routes."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The console's API on lists that change between the page's load and its request."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 
 import pytest

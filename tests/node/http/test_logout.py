@@ -1,7 +1,5 @@
 """A logout ends every login of its browser tab, although each node's console has a storage of its own."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.node.http.conftest import TOKEN

@@ -1,7 +1,5 @@
 """Page of the console in Chromium, connected to real nodes. All tests share one browser."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

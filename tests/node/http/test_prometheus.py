@@ -1,7 +1,5 @@
 """Files for Prometheus and Grafana: valid rules, existing metrics, and a scrape by a real Prometheus."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

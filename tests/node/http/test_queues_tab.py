@@ -1,7 +1,5 @@
 """The console's tab Queues, in Chromium."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

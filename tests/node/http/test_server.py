@@ -1,7 +1,5 @@
 """HTTP server with a node that does not respond, and with clients that send nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """Status, doctor, metrics and console of two real shards. The key `a` is in the second, `b` in the first."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """HTTP ports of a cluster over TLS: verification, and new certificates at run time."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import json

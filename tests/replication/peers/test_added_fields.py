@@ -69,7 +69,7 @@ def test_every_message_of_the_channel():
         assert received.pop() == received.pop()
 
 
-@pytest.mark.parametrize("kind", get_args(between_shards.Body))
+@pytest.mark.parametrize("kind", get_args(between_shards.Body.__value__))
 def test_every_message_between_shards(kind):
     def decoded(more):
         envelope = sample(inspect.type_info(between_shards.Envelope), more)
@@ -85,7 +85,7 @@ def test_every_raft_message(content):
     def decoded(more):
         return parse([1, 1.0, 2.0, 3, [sample(inspect.type_info(content), more)], *more])
 
-    assert isinstance(decoded(LATER).messages[0], get_args(raft.Message))
+    assert isinstance(decoded(LATER).messages[0], get_args(raft.Message.__value__))
     assert decoded(LATER) == decoded([])
 
 

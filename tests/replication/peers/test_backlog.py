@@ -1,7 +1,5 @@
 """Which nodes publishers wait for, on links with a given bandwidth and in virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

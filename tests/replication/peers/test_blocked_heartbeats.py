@@ -1,7 +1,5 @@
 """A busy heartbeat says that the event loop is blocked, but only to a peer that knows this field."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.replication.peers.test_probes import End, free_ports, run, until

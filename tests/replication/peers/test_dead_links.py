@@ -1,7 +1,5 @@
 """Links behind a relay, such as a sidecar proxy, which acknowledges bytes whether or not they arrive."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

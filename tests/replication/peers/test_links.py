@@ -1,7 +1,5 @@
 """Links between nodes over real sockets: reconnects, unknown callers, and peers that do not read."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

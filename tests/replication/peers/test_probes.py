@@ -1,7 +1,5 @@
 """Liveness probes: what a node concludes from a peer that does not answer."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Published messages between nodes: in order, at most once, and never in the way of Raft messages."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import Any

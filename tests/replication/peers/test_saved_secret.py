@@ -1,7 +1,5 @@
 """The encoding of the cluster secret's file does not matter, and no older node is locked out."""
 
-from __future__ import annotations
-
 import codecs
 import itertools
 

@@ -1,7 +1,5 @@
 """Cluster secret: nodes that share it, nodes that do not, and unauthenticated connections."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

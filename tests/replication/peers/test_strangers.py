@@ -4,8 +4,6 @@ Applications get such certificates, so they prove nothing but a name. Each test 
 right certificate pass: otherwise a test could succeed because nothing connects at all.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable

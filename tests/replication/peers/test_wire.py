@@ -1,7 +1,5 @@
 """Frames: valid messages survive encoding, and malformed ones are rejected."""
 
-from __future__ import annotations
-
 from math import isfinite
 from typing import Any, get_type_hints
 from zlib import crc32
@@ -56,7 +54,7 @@ def frame(body: bytes) -> bytes:
 
 
 def test_every_message_has_a_number() -> None:
-    assert set(wire._TYPES) == set(Message.__args__)  # type: ignore[attr-defined]
+    assert set(wire._TYPES) == set(Message.__value__.__args__)
     for kind in wire._TYPES:
         assert [f.name for f in fields(kind)][:2] == ["sender", "to"]
 

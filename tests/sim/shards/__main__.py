@@ -1,7 +1,5 @@
 """Command that runs many seeds, or replays one. See `--help`."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import logging

@@ -1,7 +1,5 @@
 """Access: deleted users that try to come back through stale nodes, and users and libraries of drawn sizes."""
 
-from __future__ import annotations
-
 from itertools import count, product
 from typing import TYPE_CHECKING, Final
 

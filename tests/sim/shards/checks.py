@@ -19,8 +19,6 @@ Together with `clients` and `proxies`, the simulation checks these rules:
   message twice, and is disconnected if it misses one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 

@@ -4,8 +4,6 @@ Each step of a move sets off some requests. Those on the keys of `Clients.keys` 
 The others only change the moving slots, which `checks` compares at each hand-over.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from functools import cache

@@ -4,8 +4,6 @@ Clients work throughout, and their history is judged with that of the whole run.
 running, and some have not heard of their removal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 

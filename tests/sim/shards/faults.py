@@ -1,7 +1,5 @@
 """Faults: what may fail at a step of a move. Each fault heals by itself after a short time."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Hashable, Iterator
 from itertools import product

@@ -4,8 +4,6 @@ Both lose acknowledged writes, so they come after the history of the clients is 
 who stops serving, and that no other shard loses a key.
 """
 
-from __future__ import annotations
-
 import copy
 import shutil
 from collections.abc import Callable, Iterable

@@ -1,12 +1,10 @@
 """A simulated machine of a shard, the node that runs on it, and connections to that node."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Callable, Generator, Iterable
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import hiredis
 
@@ -37,12 +35,11 @@ CLUSTER_PORTS = 20_000
 REPLY_MS = 600.0
 """Time after which a caller gives up its connection."""
 
-T = TypeVar("T")
-Replies: TypeAlias = list[Any] | None
+type Replies = list[Any] | None
 """Replies to all commands of a request; None if the connection has ended first."""
-Wait: TypeAlias = Callable[[Callable[[Any], None]], object]
+type Wait = Callable[[Callable[[Any], None]], object]
 """Starts something, and calls its argument with the result."""
-Task: TypeAlias = Generator[float | Wait, Any, T]
+type Task[T] = Generator[float | Wait, Any, T]
 """Activity of a caller. It yields the ms for which it sleeps, or what it waits for (`Cluster.spawn`)."""
 
 
@@ -261,7 +258,7 @@ class Process(OpenNode):
         reason = str(cause) if isinstance(cause, Violation) else f"{self.machine.name} stops itself: {fault}"
         raise Broken(reason) from cause
 
-    def run_in_thread(self, work: Callable[[], T], done: Callable[[T], None]) -> None:
+    def run_in_thread[T](self, work: Callable[[], T], done: Callable[[T], None]) -> None:
         before_ms, after_ms = self.cluster.script_time.thread_run(20)
 
         def run() -> None:

@@ -1,7 +1,5 @@
 """The operator: founds, adds and removes shards, orders moves, and changes users and functions."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.modules.shards.machine.effects import Part

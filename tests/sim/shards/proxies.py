@@ -9,8 +9,6 @@ The client of a new user may be closed if a shard still lacks the user after `US
 The applications connect before the cluster has shards.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from functools import partial

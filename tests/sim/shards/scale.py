@@ -1,7 +1,5 @@
 """Measurements of a simulated cluster of many shards, with the real thresholds, for their DESIGN.md."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import logging

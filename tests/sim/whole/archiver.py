@@ -4,8 +4,6 @@ Whatever a node returns must be the committed log. A node that calls itself curr
 any node had applied before the request, because the uploader takes less for a cluster that was set back.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ironkv.modules.archive.store.objects import unpack_entries

@@ -1,7 +1,5 @@
 """The branches of `replication/`, `server/` and `features/` that the runs reach, by coverage.py."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ None of this may change what the other clients see, which the oracle checks. The
 A restricted user also tries to write another key, and the oracle would find that write in the log.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import shlex

@@ -4,8 +4,6 @@ A cached value is stale if the client's node replies with another one, and does 
 in the same output. A large output takes several writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Connections from clients, operators and joining nodes to a node: one at a time for each caller."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Any
 

@@ -11,8 +11,6 @@ Many ordinary seeds have one rule and two random writers beside their other clie
 (`tests.modules.feeds.trials`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 

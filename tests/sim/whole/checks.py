@@ -22,8 +22,6 @@ Together with the modules of the clients, `membership` and `cycles`, the simulat
   has. OK means that the change has happened. A node that knows of its removal serves nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from math import inf
 from typing import TYPE_CHECKING, Any, Final

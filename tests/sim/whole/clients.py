@@ -1,7 +1,5 @@
 """Clients: they send random commands to random nodes, and record the replies."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from ironkv.server import connection

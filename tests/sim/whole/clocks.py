@@ -9,8 +9,6 @@ entry that reaches it. So two bounds for each timestamp cover every key of a run
 `history` also judges the lives of the clients' locks, for as long as only a minority of the clocks is ahead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 from math import inf

@@ -1,14 +1,12 @@
 """A simulated machine: its clock and disk, and the process that runs on it."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from copy import deepcopy
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ironkv.config.settings import Settings
 from ironkv.errors import FatalError
@@ -37,8 +35,6 @@ CREEP_MS = 0.05
 """Time that passes with each reading of the clock during a snapshot, so that its time slices end."""
 UNUSABLE_SNAPSHOT = ("but the available snapshots are", "cannot be used: the journal begins at")
 """Reasons for which a node may refuse the snapshot that an operator has chosen."""
-
-T = TypeVar("T")
 
 
 class Stopped(BaseException):
@@ -466,7 +462,7 @@ class Process(OpenNode):
             self.scheduler.close()
             self.persistence.directory.close()
 
-    def run_in_thread(self, work: Callable[[], T], done: Callable[[T], None]) -> None:
+    def run_in_thread[T](self, work: Callable[[], T], done: Callable[[T], None]) -> None:
         """Simulate a script's thread. Requests arrive before its commands run, and after them."""
         cluster = self.computer.cluster
         # The last write has a time limit, and waits for scripts.

@@ -6,8 +6,6 @@ exception are allowed, because they are young when they become garbage. So are t
 runs full collections.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 from collections import defaultdict

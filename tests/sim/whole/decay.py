@@ -4,8 +4,6 @@ Once the damaged record has left the disk, the disk counts as sound again. So th
 it, and all checks of its log apply.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from ironkv.storage import codec

@@ -9,8 +9,6 @@ If a write gets no certain reply, it may take effect at any later time. The clie
 key. At the end, the old key must hold the result of some of the uncertain requests, in their order.
 """
 
-from __future__ import annotations
-
 from copy import deepcopy
 from itertools import chain, combinations
 from typing import TYPE_CHECKING, Any, Final

@@ -7,8 +7,6 @@ Nobody takes an edit back, so the cluster must not return to a version that seve
 Some runs end with `replace_by_stale_machines`, because the storm hardly ever makes stale settings a majority.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from random import Random

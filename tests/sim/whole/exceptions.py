@@ -8,8 +8,6 @@ proxy must ask (design/faults-of-a-node.md). An operator restarts that process, 
 storm at the latest. Until then, any part of it may hang, but no reply may be wrong.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Callable

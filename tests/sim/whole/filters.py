@@ -5,8 +5,6 @@ that the client makes with DUMP and RESTORE. At the end, the filter's count must
 request that one of `knobs.LIMITS` has refused has added no item.
 """
 
-from __future__ import annotations
-
 from copy import deepcopy
 from dataclasses import dataclass, field
 from itertools import count

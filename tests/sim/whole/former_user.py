@@ -3,8 +3,6 @@
 The login must never write a key, or change a user.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from ironkv.state.commands.acl.rules import hashed

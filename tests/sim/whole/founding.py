@@ -1,7 +1,5 @@
 """The operator's founding commands: the one that creates the cluster, and others that come again or late."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Full disks that the random troubles seldom arrange: those of all nodes, and that of the only voter."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from tests.sim.whole import troubles

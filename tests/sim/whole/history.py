@@ -6,8 +6,6 @@ It walks through the times at which operations began and ended. At each time it 
 pending operations may have taken effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from math import inf

@@ -1,7 +1,5 @@
 """Inspection: lets a check read a node's data between the node's turns."""
 
-from __future__ import annotations
-
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 
 

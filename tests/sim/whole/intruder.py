@@ -4,8 +4,6 @@ It takes the slots of the proxy and of the followers, resumes their runs, and op
 other clients still demand their true replies, and `checks` demands that no receipt names this user.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from tests.sim.whole.bystanders import Actor

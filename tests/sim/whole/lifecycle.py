@@ -1,7 +1,5 @@
 """The ends of a process's life, at which it already or still talks: it loads its state, or hands over."""
 
-from __future__ import annotations
-
 import contextlib
 import types
 from collections.abc import Callable, Coroutine, Generator, Iterator

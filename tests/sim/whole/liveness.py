@@ -15,8 +15,6 @@ Some seeds get a fault of `slowness` or of `retrying_clients` instead, which aff
 end with `lost_disks`, or with the stale machines of `edited_users`.
 """
 
-from __future__ import annotations
-
 from itertools import permutations
 from random import Random
 from typing import TYPE_CHECKING, Final

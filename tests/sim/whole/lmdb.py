@@ -5,8 +5,6 @@ This module assumes LMDB's promises: a commit is all or nothing, and durable whe
 files check that the real LMDB keeps its promises under kill -9 (tests/storage).
 """
 
-from __future__ import annotations
-
 import os
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator

@@ -6,8 +6,6 @@ unless it belongs to a logged transaction. Others find that the read has taken t
 A signal may also arrive as any request begins, and then makes all further requests wait.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ and the runs with scenes expect such refusals. The same holds for a script in it
 free memory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Callable, Iterator

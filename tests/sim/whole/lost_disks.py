@@ -4,8 +4,6 @@ No node may then lead, and the proxy may acknowledge no write. If one member sti
 holds although every node is sent RAFT FOUND.
 """
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 from typing import TYPE_CHECKING, Any, Final

@@ -8,8 +8,6 @@ the replies, close its sending side, or leave. These are the checks (`request_ru
     - What was refused has not happened, and what was acknowledged has happened once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Set
 from functools import partial

@@ -3,8 +3,6 @@
 The keys that are alive always fit. So the writes of all clients must wait, and none may get OOM.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Changes of members: operators that send requests, and nodes that ask to join."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ironkv.admin.client.connection import maps

@@ -4,8 +4,6 @@ The first three pass, so the other clients of the proxy must see only a pause, o
 own. A change of rights hits only the `Hesitator`, which queues writes and always discards them.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

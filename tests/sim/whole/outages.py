@@ -4,8 +4,6 @@ The other faults of a storm mostly depose the leader first. Here it stays, so th
 fail-fast port meet whatever else the run has, such as scripts, subscribers or changes of members.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

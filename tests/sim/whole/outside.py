@@ -3,8 +3,6 @@
 The modules are searched for these names, so a new use of chance cannot make a seed unrepeatable.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import secrets

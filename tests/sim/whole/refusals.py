@@ -3,8 +3,6 @@
 The checks of each client then show that the request has not happened, as after any CLUSTERDOWN.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 

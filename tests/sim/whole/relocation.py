@@ -1,7 +1,5 @@
 """A move of all nodes to other cluster ports, amid the storm and its changes of members."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from ironkv.cli.offline.relocate import declare

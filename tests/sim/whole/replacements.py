@@ -5,8 +5,6 @@ the ports, but the old one may be slow to pass its clients, so that a failover o
 Sometimes the old proxy dies on the way. Its clients are then closed, and the others must be served as before.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

@@ -3,8 +3,6 @@
 Only the leader checks that limit. `checks` would notice the other reply of a replica that did so, too.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from tests.sim.checks import must

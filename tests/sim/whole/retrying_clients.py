@@ -7,8 +7,6 @@ proxy's fail-fast port, the attempts must be refused once the outage has begun.
 In some runs, a long script causes the outage instead of the disks.
 """
 
-from __future__ import annotations
-
 import asyncio
 from math import inf
 from random import Random

@@ -6,8 +6,6 @@ No scene may cause an internal error, make replicas differ, or change what the o
 Requests above the limits of work or memory write the key `never`, which must not exist at the end.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

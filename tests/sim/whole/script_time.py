@@ -4,8 +4,6 @@ Time passes only in `redis.call`. There the real code finds that the time is up,
 it again on the path of the thread.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import sys

@@ -12,8 +12,6 @@
 The scan here shares no code with the engine. It knows only the few queries that the clients send.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import struct

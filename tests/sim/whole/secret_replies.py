@@ -4,8 +4,6 @@ No journal may hold such a reply, so after a failover it may be UNKNOWN. All oth
 must survive. `proxies` demands that for the applications of the proxy, and `checks` for the followers.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """The seeds that have failed, from `failed_seeds.txt`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Clients of the serial oracle (`tests.serial`). In half of the seeds they replace those of `clients`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING

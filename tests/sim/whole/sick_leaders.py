@@ -1,7 +1,5 @@
 """Sick leaders: one keeps standing still, or its disk fills up, for long enough that it hands over."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

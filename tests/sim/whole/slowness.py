@@ -4,8 +4,6 @@ They find timers that are shorter than the work that they wait for. Every path w
 finish each job, in a time that follows from the speed of its disks and links.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import permutations

@@ -1,7 +1,5 @@
 """Base of the clients that share no key with others, and so can judge each reply without the log."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Any, Final
 

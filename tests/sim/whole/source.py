@@ -3,8 +3,6 @@
 Its links break, and its next primary may not answer for a while, or may need a new transfer.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace

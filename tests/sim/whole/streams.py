@@ -5,8 +5,6 @@ connection, as a partition or a crash does, while the one in the other direction
 notice this at different times. The receiver is told again when the sender's next connection begins.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -6,8 +6,6 @@ all later ones, while probes on a second connection still pass. So here the hand
 checks of the links are real. Only the kernel and the loop that dials are simulated.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable, Iterator

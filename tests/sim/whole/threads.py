@@ -3,8 +3,6 @@
 A crash between the two leaves the work on the disk, but unreported.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING

@@ -9,8 +9,6 @@
 Clocks drift by at most 10 %, because the lease is built for 11 %.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

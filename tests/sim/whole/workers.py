@@ -8,8 +8,6 @@ connection. These are the checks (`request_rules.refusals`):
     - After the storm, no such connection is still open.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Replies are compared byte for byte, unless `MEANINGS` has a function for the command.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, NamedTuple

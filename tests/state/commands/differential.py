@@ -1,7 +1,5 @@
 """Comparison of IronKV and Redis over one sequence of commands."""
 
-from __future__ import annotations
-
 from hypothesis import note
 
 from tests.state.commands.compare import agree, answer, written_out

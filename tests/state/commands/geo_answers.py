@@ -1,7 +1,5 @@
 """Comparison of replies to geo commands, for `compare`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

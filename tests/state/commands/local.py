@@ -1,7 +1,5 @@
 """IronKV without a node: command table, checks and handlers on a keyspace, with a clock that tests set."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from ironkv.errors import CommandError

@@ -4,8 +4,6 @@ It listens on a unix socket in its own directory, keeps nothing on disk, and end
 By default, its recorded answers stand in for it (`tests.recording`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """All rows of the command table, for checks of each."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ironkv.state.commands.table import Command, commands

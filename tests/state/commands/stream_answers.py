@@ -1,7 +1,5 @@
 """Comparison of replies to stream commands, for `compare`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ The notation is that of Redis's command pages: `[optional]`, `(one | of | these)
 are sent as they are, and names of values.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from random import Random

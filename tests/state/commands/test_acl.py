@@ -1,7 +1,5 @@
 """ACL without a node: what is logged, what snapshots keep, and the quick check of permissions."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

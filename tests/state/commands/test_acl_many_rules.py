@@ -1,7 +1,5 @@
 """The work for a user's ACL rules grows linearly with their number, and the result is the same."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Bitmaps, compared with a real Redis, and bit by bit with a simple model."""
 
-from __future__ import annotations
-
 import os
 from random import Random
 

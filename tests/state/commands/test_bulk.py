@@ -8,8 +8,6 @@ fraction of the time. The other tests cover HyperLogLogs, and commands with an e
 `IRONKV_EXAMPLES=1000 pytest tests/state/commands/test_bulk.py` runs more sequences.
 """
 
-from __future__ import annotations
-
 import os
 import random
 

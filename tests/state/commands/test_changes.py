@@ -1,7 +1,5 @@
 """Changes in INFO: as in Redis, a command counts only if it changed a key."""
 
-from __future__ import annotations
-
 from tests.state.commands.local import Local
 from tests.state.commands.oracle import Oracle
 

@@ -1,7 +1,5 @@
 """Writes whose effects differ between Redis 7 and Redis 8 follow Redis 8."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.state.commands import registry  # noqa: F401  (importing fills the table)

@@ -1,7 +1,5 @@
 """COMMAND: for commands that Redis also has, the replies have the same format and content."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any

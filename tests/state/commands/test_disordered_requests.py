@@ -6,8 +6,6 @@ deadlines, idle times and automatic ids are compared exactly. So are the events 
 `IRONKV_EXAMPLES=20000 pytest tests/state/commands/test_disordered_requests.py` runs more sequences.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from itertools import chain

@@ -1,7 +1,5 @@
 """DUMP and RESTORE, compared with a real Redis. tests/state/rdb covers the content of payloads."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

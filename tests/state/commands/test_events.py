@@ -1,7 +1,5 @@
 """Keyspace events: the same as in a real Redis, and at least one for every change."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from itertools import compress

@@ -1,7 +1,5 @@
 """Expiry in virtual time. It depends only on the timestamps of entries, so that all replicas agree."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.state import expiry

@@ -1,7 +1,5 @@
 """FUNCTION and FCALL, compared with a real Redis, and their effects on the state."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Any

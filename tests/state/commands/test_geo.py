@@ -1,7 +1,5 @@
 """Geo commands, compared with a real Redis, and searches, compared with a check of every place."""
 
-from __future__ import annotations
-
 import os
 from itertools import pairwise
 from random import Random

@@ -3,8 +3,6 @@
 https://redis.io/docs/latest/commands/hexpire/ and the pages of the other commands
 """
 
-from __future__ import annotations
-
 import os
 from sys import getsizeof
 

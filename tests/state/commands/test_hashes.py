@@ -1,7 +1,5 @@
 """Hashes, compared with a real Redis, and their encodings, random choices and scans."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from itertools import chain, repeat

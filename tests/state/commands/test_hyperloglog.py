@@ -1,7 +1,5 @@
 """HyperLogLogs, compared with a real Redis byte by byte."""
 
-from __future__ import annotations
-
 import os
 from random import Random
 

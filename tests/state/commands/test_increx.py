@@ -1,7 +1,5 @@
 """INCREX, as Redis 8.8 documents it. The Redis of these tests does not have it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Requests that need few elements do not copy the others. `tools/bench sizes` searches for more of them."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

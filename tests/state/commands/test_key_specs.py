@@ -1,7 +1,5 @@
 """Key specifications, compared with a real Redis."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.resp.replies import encode

@@ -1,7 +1,5 @@
 """Commands on large collections need neither one long call into C nor a list of all that they remove."""
 
-from __future__ import annotations
-
 import builtins
 import sys
 import tracemalloc

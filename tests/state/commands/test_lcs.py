@@ -1,7 +1,5 @@
 """LCS with rows of bits, compared with the algorithm of Redis, which fills a table of lengths."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Lists, compared with a Python list and a real Redis, and their encodings in Redis 7.2."""
 
-from __future__ import annotations
-
 import os
 import sys
 import tracemalloc

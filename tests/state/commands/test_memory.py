@@ -1,7 +1,5 @@
 """MEMORY, PFDEBUG and PFSELFTEST: sizes and encodings of values."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.state.commands.local import Local

@@ -1,7 +1,5 @@
 """MEMORY USAGE of streams, compared with the memory that Python allocates for them."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

@@ -1,7 +1,5 @@
 """cmsgpack.unpack: random and damaged texts, compared with a real Redis."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Facts about a command are fields of its row. Other modules keep no tables of command names."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Commands that Redis 8.8 lacks reply as scripts do that call only its commands."""
 
-from __future__ import annotations
-
 from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Numbers, which must be parsed, added and formatted as in Redis."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from fractions import Fraction
 

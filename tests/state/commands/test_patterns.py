@@ -1,7 +1,5 @@
 """Glob patterns, compared with a transcription of Redis's algorithm, and with Redis itself."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Random calls of functions of Lua and its libraries, and random results, compared with a real Redis."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Small additions of Redis 8.8 and 8.10. The expected replies are those of the published documentation."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.state.commands.key_specs import keys_and_uses

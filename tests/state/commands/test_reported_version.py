@@ -1,7 +1,5 @@
 """The version of Redis that HELLO and INFO report: libraries decide by it which commands they send."""
 
-from __future__ import annotations
-
 from ironkv.errors import CommandError
 from ironkv.state.commands import registry  # noqa: F401  (importing fills the table)
 from ironkv.state.commands.redis_version import REDIS_VERSION

@@ -1,7 +1,5 @@
 """Where a request runs once its cluster has shards."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """SCAN's guarantee: it returns every key that exists from the first call to the last."""
 
-from __future__ import annotations
-
 from itertools import chain, repeat
 
 from hypothesis import given, settings

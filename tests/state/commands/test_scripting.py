@@ -1,7 +1,5 @@
 """Scripts: their replies, compared with a real Redis, and the behaviour of EVAL and related commands."""
 
-from __future__ import annotations
-
 import hashlib
 import sys
 from pathlib import Path

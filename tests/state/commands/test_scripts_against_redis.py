@@ -1,7 +1,5 @@
 """Random sequences of commands, some of them called by scripts, compared with a real Redis."""
 
-from __future__ import annotations
-
 import os
 import re
 

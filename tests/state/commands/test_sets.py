@@ -1,7 +1,5 @@
 """Sets, compared with a real Redis, and their encodings, random choices and scans."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """SORT, compared with a real Redis."""
 
-from __future__ import annotations
-
 import os
 import random
 

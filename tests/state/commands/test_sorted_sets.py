@@ -1,7 +1,5 @@
 """Sorted sets, compared with a real Redis and with a sorted list, and their encodings."""
 
-from __future__ import annotations
-
 import os
 from random import Random
 from typing import Any

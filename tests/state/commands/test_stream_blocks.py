@@ -1,7 +1,5 @@
 """Storage of streams: blocks compared with a dict, nodes of the radix tree, snapshots, and costs."""
 
-from __future__ import annotations
-
 import os
 import tracemalloc
 from collections import Counter

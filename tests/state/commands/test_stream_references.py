@@ -3,8 +3,6 @@
 The Redis of these tests does not have them. The expected replies are those of the published documentation.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -3,8 +3,6 @@
 `test_stream_blocks` covers the storage of entries.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from itertools import chain

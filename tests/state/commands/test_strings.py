@@ -1,7 +1,5 @@
 """Details of single string commands, which random sequences do not reach."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

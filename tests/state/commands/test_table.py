@@ -1,7 +1,5 @@
 """Every row of the command table, compared with the commands of a real Redis."""
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 

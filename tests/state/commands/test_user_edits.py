@@ -1,7 +1,5 @@
 """What an edit of the settings does to a user that commands have changed, too."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.state.commands.acl.rules import changed

@@ -1,7 +1,5 @@
 """The memory that a write keeps is charged at its admission, or counted in its trial."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import tracemalloc

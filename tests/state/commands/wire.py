@@ -4,8 +4,6 @@ Comparisons with Redis need what hiredis and `admin.client.connection` discard: 
 each of its items, and the digits of a double. All other tests use one of those two readers.
 """
 
-from __future__ import annotations
-
 import io
 from typing import IO, Any
 

@@ -1,7 +1,5 @@
 """Observers for tests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ironkv.state.keyspace.keyspace import Database, Keyspace

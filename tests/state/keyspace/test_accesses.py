@@ -1,7 +1,5 @@
 """Records of uses, and the choice of victims: which keys count as cold."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, OrderedDict
 from itertools import accumulate, product

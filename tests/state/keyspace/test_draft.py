@@ -1,7 +1,5 @@
 """Drafts: only the draft shows a script's changes. Its effects then give the keyspace the same state."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Expiry index compared with a dict of deadlines that is sorted at each call."""
 
-from __future__ import annotations
-
 import random
 from sys import getsizeof
 

@@ -1,7 +1,5 @@
 """Large values are freed in slices, and never while something else uses them."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Iterator

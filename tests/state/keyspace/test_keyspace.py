@@ -1,7 +1,5 @@
 """Databases: invariants K1 to K4, and purges that depend only on the state."""
 
-from __future__ import annotations
-
 import random
 from binascii import crc_hqx
 from collections import Counter

@@ -1,7 +1,5 @@
 """Observers hear of every change. Both simulations check the same under faults (`tests.sim.mirror`)."""
 
-from __future__ import annotations
-
 from inspect import isdatadescriptor
 
 import pytest

@@ -1,7 +1,5 @@
 """The counted size beside the memory that Python allocates. `tests.recount` checks it after every test."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import tracemalloc

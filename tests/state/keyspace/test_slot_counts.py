@@ -1,7 +1,5 @@
 """Cached counts of keys: always exact, and without a visit of unchanged slots."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

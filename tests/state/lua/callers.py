@@ -1,7 +1,5 @@
 """Script callers for tests, and a function that runs a script."""
 
-from __future__ import annotations
-
 import hashlib
 
 from ironkv.errors import CommandError

@@ -3,8 +3,6 @@
 `python -m tests.state.lua.hostile NAME` runs one in its own process.
 """
 
-from __future__ import annotations
-
 import resource
 import sys
 import time

@@ -1,7 +1,5 @@
 """Limits of script runs: the caller or a lack of memory ends a run. Hostile scripts do no other harm."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

@@ -4,8 +4,6 @@
 count, and must not hand the match to C.
 """
 
-from __future__ import annotations
-
 import random
 from importlib.resources import files
 

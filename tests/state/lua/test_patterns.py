@@ -1,7 +1,5 @@
 """Pattern matcher in Lua compared with the one in C."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Replies that are far larger than the Lua values from which they are made."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.state.lua.interpreter import Interpreter, LuaOutOfMemory

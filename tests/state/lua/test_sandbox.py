@@ -1,7 +1,5 @@
 """Lua sandbox: scripts cannot reach Python, the system or later scripts."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.errors import CommandError

@@ -1,7 +1,5 @@
 """Functions with many parameters in front of `...` work, and never reach Lua's compiler in that form."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from io import BytesIO

@@ -1,7 +1,5 @@
 """Encoding of a batch of commands in a log entry."""
 
-from __future__ import annotations
-
 from math import inf
 
 import msgpack

@@ -1,7 +1,5 @@
 """State machine: the same entries give the same state and the same replies on every replica."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import random

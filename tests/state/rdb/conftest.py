@@ -1,7 +1,5 @@
 """Clusters for imports."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Keys of every type and encoding: commands that create them, and their contents as a client reads them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Append-only files: written by a real Redis, incomplete, damaged and foreign."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import shutil

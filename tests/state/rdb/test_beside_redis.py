@@ -1,7 +1,5 @@
 """RDB payloads and files with keys of every type, exchanged between Redis and IronKV."""
 
-from __future__ import annotations
-
 import io
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Opcodes and errors in RDB files."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

@@ -1,7 +1,5 @@
 """RDB types for hashes with field deadlines: those of Redis 7.4 (24, 25) and of Valkey 9 (22)."""
 
-from __future__ import annotations
-
 import io
 from struct import pack
 

@@ -1,7 +1,5 @@
 """Invalid RDB data: the reader refuses it, or returns a value that works."""
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Imports while connections break and leaders change. The cluster is a keyspace in this process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random

@@ -1,7 +1,5 @@
 """RDB types of Redis before 7.0, and types that only Redis 7.2 writes."""
 
-from __future__ import annotations
-
 from struct import pack
 
 import pytest

@@ -1,7 +1,5 @@
 """`ironkv import` and `ironkv export` with real nodes and a real Redis."""
 
-from __future__ import annotations
-
 import io
 import json
 import subprocess

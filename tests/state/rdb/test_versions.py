@@ -1,7 +1,5 @@
 """Files and payloads of newer versions: Redis 7.4 to 8.10 and Valkey 9."""
 
-from __future__ import annotations
-
 import io
 from struct import pack
 

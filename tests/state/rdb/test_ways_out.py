@@ -1,7 +1,5 @@
 """Each way out of docs/migration.md, with the programs of Redis 8.8, Valkey 9.1 and Redis 7.0."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

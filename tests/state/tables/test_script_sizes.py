@@ -1,7 +1,5 @@
 """The script cache keeps its total size, instead of adding it up for each new script."""
 
-from __future__ import annotations
-
 from ironkv.state.tables.scripts import EVALUATED_MAX, ScriptCache
 from ironkv.state.tables.size_limits import ENTRY_BYTES
 

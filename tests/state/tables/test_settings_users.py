@@ -1,7 +1,5 @@
 """The table of the users that the cluster has taken from the settings."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.message_pack import pack, unpack

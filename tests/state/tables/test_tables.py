@@ -4,8 +4,6 @@ Its sample comes from the function `sample()` of its own test module, `test_<nam
 folder, or for the table of a module in the folder `state` of that module's tests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator
 from importlib import import_module
 from typing import Any

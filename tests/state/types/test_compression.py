@@ -1,7 +1,5 @@
 """Compressed collections: commands unpack them, and they stay unpacked as far as the budget allows."""
 
-from __future__ import annotations
-
 import random
 import sys
 from contextlib import closing, nullcontext

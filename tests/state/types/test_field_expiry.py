@@ -1,7 +1,5 @@
 """Hashes with many expired fields that are not removed yet: commands must not look at each of them."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

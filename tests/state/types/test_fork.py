@@ -4,8 +4,6 @@ Blocks and thresholds are small here, so that a few elements are enough to use e
 `test_real_sizes` uses those of production.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Packing: the form of a collection shows in its memory, and in nothing else."""
 
-from __future__ import annotations
-
 import os
 import random
 import tracemalloc

@@ -1,7 +1,5 @@
 """Results of `ironkv.state.types.portable_math`, compared with the C library and with exact values."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from random import Random

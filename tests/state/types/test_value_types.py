@@ -3,8 +3,6 @@
 A new type needs one line in `SAMPLES`, and then runs through all tests of this file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import tracemalloc

@@ -5,8 +5,6 @@ opened for synchronous writes. A name survives once its directory was synced. An
 whole, in sectors, or not at all, in any order. Each directory keeps its other changes up to some moment.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import struct
@@ -16,7 +14,7 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from tests.programs import COMPILER
 
@@ -24,7 +22,7 @@ PROJECT: Final = Path(__file__).resolve().parents[3]
 SECTOR: Final = 512
 _HEAD: Final = struct.Struct("=ciqI")
 
-Tree: TypeAlias = dict[str, bytes | None]
+type Tree = dict[str, bytes | None]
 """Contents of a directory by relative path. The value is None for a directory."""
 
 

@@ -4,8 +4,6 @@ Each operation is so short that no later sync can make up for a missing one. Add
 flag, fsync or rename on which durability depends, and a planted bug that removes it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import json

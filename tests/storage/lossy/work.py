@@ -4,8 +4,6 @@ Real nodes run in virtual time, one of them on the recorded disk. After each ste
 a mark goes into the record. It has the last durable entry of NODE and the digest of the state after an entry.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

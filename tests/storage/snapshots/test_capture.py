@@ -1,7 +1,5 @@
 """Copy-on-write snapshots: they restore the same state, whatever was written during the capture."""
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Snapshots on disk: they are complete or absent, even after a crash or a failed write."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ restored from it. Each subcommand collects its results in a dict, called its *fa
 prints.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import ssl

@@ -4,8 +4,6 @@ As in a restore, a state comes from the newest snapshot before it, and from the 
 tools download only those objects, and the cluster can keep running.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator, Sequence
 from pathlib import Path

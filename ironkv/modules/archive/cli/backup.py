@@ -6,8 +6,6 @@ the same moment. If a hash slot moves to another shard just then, its keys may b
 shards is treated as a single shard.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import shutil

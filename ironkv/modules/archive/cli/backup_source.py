@@ -1,7 +1,5 @@
 """A backup file as the input of `ironkv dump`, `verify`, `export` and `import`. The file is only read."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """What the subcommands for backups and archives share: keys, histories, and opening a backup file."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Callable, Iterator, Sequence

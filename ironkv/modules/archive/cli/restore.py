@@ -6,8 +6,6 @@ restore of a single log. `restore_shards` plans the restore of all shards of a c
 does the work for both.
 """
 
-from __future__ import annotations
-
 import argparse
 import shlex
 import sys

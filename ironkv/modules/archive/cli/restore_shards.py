@@ -11,8 +11,6 @@ A *section* is a snapshot plus the log entries after it. A *history* is the log 
 was created or last restored. An archive (a continuous backup) has a folder for each history of each shard.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import secrets
@@ -23,7 +21,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
@@ -62,7 +60,7 @@ from ironkv.state.slot_ranges import format_ranges, format_slots, ranges_of
 from ironkv.system.file_status import is_dir, is_file
 from ironkv.system.user_input import files_in
 
-Addresses: TypeAlias = dict[str, tuple[str, int, int]]
+type Addresses = dict[str, tuple[str, int, int]]
 """Host, client port and cluster port by SHARD/ID."""
 
 

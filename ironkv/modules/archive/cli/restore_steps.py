@@ -6,8 +6,6 @@ the result that they want as a list of `NewShard`, and `write_shards` creates th
 A *section* (`ReplaySection`) is a starting state, such as a backup, plus the Raft log entries after it.
 """
 
-from __future__ import annotations
-
 import secrets
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -16,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from ironkv.cli import output
 from ironkv.cli.arguments import UnixMs
@@ -48,8 +46,8 @@ from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore
 from ironkv.system.cgroups import replay_cache_bytes
 from ironkv.system.units import as_unix_seconds
 
-OpenBackup: TypeAlias = Callable[[], AbstractContextManager[Reader]]
-MakeState: TypeAlias = Callable[[Report], tuple[StateMachine, int]]
+type OpenBackup = Callable[[], AbstractContextManager[Reader]]
+type MakeState = Callable[[Report], tuple[StateMachine, int]]
 """Function that returns a state, and the term of its last entry."""
 
 

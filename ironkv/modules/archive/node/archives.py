@@ -5,8 +5,6 @@ as the archive's *mark* (marks.py). An *archive* is a continuous backup in an ob
 its URL.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

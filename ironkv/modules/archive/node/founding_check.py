@@ -1,7 +1,5 @@
 """Refuses RAFT FOUND if the archive holds a cluster, because the nodes have then lost their data."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The archive's `ModulePart`: builds the node's archive features, and starts and stops the uploader."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

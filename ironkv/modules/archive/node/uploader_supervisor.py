@@ -13,8 +13,6 @@ for good, this node may have the only copy of the newest writes, and these shoul
 uploaders at the same time do no harm.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

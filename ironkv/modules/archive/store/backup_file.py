@@ -10,8 +10,6 @@ a digest of the data.
               msgpack {records, sha256}                   last body: record count, hash of all bodies before
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterator
@@ -22,7 +20,7 @@ from hashlib import sha256
 from itertools import chain, groupby
 from pathlib import Path
 from struct import Struct
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from isal.isal_zlib import crc32
@@ -54,8 +52,7 @@ from ironkv.system import transit
 if TYPE_CHECKING:
     from _typeshed import SupportsRead, SupportsWrite
 
-T = TypeVar("T")
-Report: TypeAlias = Callable[[str, float | None], None]
+type Report = Callable[[str, float | None], None]
 """Receiver of progress, as in `cli.output`."""
 MAGIC: Final = b"IRONKV BACKUP 1\n"
 _HEAD: Final = Struct(">II")
@@ -253,7 +250,7 @@ def sharding_of(path: Path, extras: list[Record]) -> Sharding | None:
     return table_of(SHARDING, path, extras)
 
 
-def table_of(table: Table[T], path: Path, extras: list[Record]) -> T:
+def table_of[T](table: Table[T], path: Path, extras: list[Record]) -> T:
     """Return one table of a snapshot. `extras` has the snapshot's records that hold no keys."""
     image = b"".join(part for record in extras for part in open_record(path, *record)[1::2])
     with naming_file(path):

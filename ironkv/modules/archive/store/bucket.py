@@ -5,8 +5,6 @@ are never required, so any S3-compatible store works. Credentials come from the 
 URL.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 import time

@@ -18,8 +18,6 @@ Segments may overlap. `ironkv skip` is the tool that removes a write from a log 
 Because the names say all this, listing an encrypted archive needs no key. This module does no I/O.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping

@@ -5,8 +5,6 @@ reaches the node. The child archives only the log of that node. In a sharded clu
 has its own child.
 """
 
-from __future__ import annotations
-
 import ctypes
 import logging
 import os

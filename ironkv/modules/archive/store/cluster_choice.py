@@ -9,8 +9,6 @@ So a restored cluster is not archived while the cluster from which it was restor
 clusters, the one at the most addresses is chosen.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

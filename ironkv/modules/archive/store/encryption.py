@@ -1,7 +1,5 @@
 """Encryption with age (https://age-encryption.org): a writer needs only public keys."""
 
-from __future__ import annotations
-
 import hashlib
 import importlib
 import os
@@ -9,7 +7,7 @@ import re
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 from ironkv.errors import FatalError
 from ironkv.system.transit import change_in_transit
@@ -17,7 +15,7 @@ from ironkv.system.transit import change_in_transit
 if TYPE_CHECKING:
     from _typeshed import SupportsRead, SupportsWrite
 
-Keys: TypeAlias = Sequence[Any]
+type Keys = Sequence[Any]
 """Public keys (recipients) or private keys (identities), as objects of pyrage."""
 MAGIC: Final = b"age-encryption.org/"
 

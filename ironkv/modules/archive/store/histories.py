@@ -24,11 +24,9 @@ The archive cannot tell which cluster is the original. So in these cases a resto
 and the operator must name the history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -106,9 +104,6 @@ class History:
         return any(one.begin.entry <= index <= one.end.entry for one in self.catalog.ranges)
 
 
-Listed = TypeVar("Listed", History, ShardFolder)
-
-
 class ChoiceNeeded(OutOfReach):
     """Error: only the operator can know which history is the right one. The message says why."""
 
@@ -157,7 +152,7 @@ def _histories_in(folder: Archive, listing: Catalog) -> Iterator[tuple[Archive, 
             yield archive, catalog
 
 
-def of_same_log(among: Sequence[Listed], archive: Archive) -> list[Listed]:
+def of_same_log[Listed: (History, ShardFolder)](among: Sequence[Listed], archive: Archive) -> list[Listed]:
     """Return the items that have the same cluster ID as `archive`: itself, its branches and its sides."""
     return [each for each in among if each.archive.log_url == archive.log_url]
 
@@ -293,7 +288,9 @@ def choose(
     return History(chosen.archive, chosen.catalog, shards)
 
 
-def _only(candidates: Sequence[Listed], named: Collection[str], owner: str) -> Listed:
+def _only[Listed: (History, ShardFolder)](
+    candidates: Sequence[Listed], named: Collection[str], owner: str
+) -> Listed:
     ids = ", ".join(each.archive.history_id for each in candidates)
     if len(candidates) > 1:
         raise ChoiceNeeded(

@@ -4,8 +4,6 @@ In such a bucket, a delete only hides the object behind a *delete marker*. Witho
 is ever freed, and each listing must pass over up to 86,400 more markers every day.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

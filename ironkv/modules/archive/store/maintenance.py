@@ -10,8 +10,6 @@ there is also in this cluster's log. That check is called the *proof*. Without t
 cluster could add its snapshots to the original's archive, or delete objects there.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

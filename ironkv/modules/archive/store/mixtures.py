@@ -14,19 +14,16 @@ the original's last upload, there may be no conflict. The mixture is then not de
 with a gap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from functools import lru_cache
 from itertools import pairwise
-from typing import TypeAlias
 
 from ironkv.errors import FatalError
 from ironkv.modules.archive.store.bucket import Missing
 from ironkv.modules.archive.store.catalog import Catalog, Point, Segment, Snapshot
 from ironkv.modules.archive.store.objects import Archive
 
-Link: TypeAlias = Segment | Snapshot
+type Link = Segment | Snapshot
 """A segment, or a snapshot that no segment leads to. These objects form the chain of one log."""
 
 

@@ -16,8 +16,6 @@ subfolder for a second log with the same cluster ID (histories.py). If a cluster
 written to one folder, the objects of each form one *side* of that folder (mixtures.py).
 """
 
-from __future__ import annotations
-
 import copy
 import os
 import re

@@ -4,8 +4,6 @@ It runs before a cluster is founded, and prints the reason for a failure. It is 
 that a node never loads the library for object stores.
 """
 
-from __future__ import annotations
-
 import sys
 
 from ironkv import exit_status

@@ -16,8 +16,6 @@ The restore reads each shard's log from a snapshot up to the shard's point. An *
 the shard's slots changed in that range. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -6,8 +6,6 @@ goes back to older data. Instead, the order is read from the sharding state in e
 (ironkv/modules/shards/DESIGN.md).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

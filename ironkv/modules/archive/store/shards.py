@@ -14,8 +14,6 @@ No shard's uploads depend on another shard. Any node of any shard can supply the
 and their nodes, and each shard has its own thread and connections.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time
@@ -23,7 +21,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.outcomes import is_rejected_login
@@ -45,9 +43,8 @@ LOOK_EVERY_S: Final = 1.0
 FIRST_SHARD_S: Final = 0.5
 """Maximum seconds that the other shards wait at startup for the first shard to validate the archive."""
 
-MakeSource: TypeAlias = Callable[[Sequence[Access], str], Source]
+type MakeSource = Callable[[Sequence[Access], str], Source]
 """Makes a source from seeds and the name of a shard, which is empty for the first."""
-T = TypeVar("T")
 
 
 def open_shard_folder(root: Bucket, name: str, source: Source, recipients: Keys) -> Bucket:
@@ -131,7 +128,7 @@ def log_of(source: Source, history: str = "") -> str:
     return source.cluster_id
 
 
-def _from_any_node(source: Source, ask: Callable[[], T]) -> T:
+def _from_any_node[T](source: Source, ask: Callable[[], T]) -> T:
     tried: set[str] = set()
     failures: list[NodeError] = []
     while True:

@@ -7,8 +7,6 @@ source also opens connections to the other nodes, which is called *greeting* the
 answers first. That is the method of "Happy Eyeballs" (RFC 8305).
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import socket

@@ -3,8 +3,6 @@
 obstore does not check them, and panics when it builds its first request from a malformed one.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Final

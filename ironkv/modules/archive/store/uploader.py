@@ -16,8 +16,6 @@ that entry, it uses their *evidence*, a record of what they have uploaded before
 The uploader also starts a branch if it finds that both this cluster and a clone have written to the folder.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 import signal

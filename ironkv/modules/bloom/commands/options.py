@@ -5,8 +5,6 @@ Redis server exactly as its clients sent them. So every request that Redis accep
 here.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec import Struct

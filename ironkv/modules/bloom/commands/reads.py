@@ -1,7 +1,5 @@
 """Reads of Bloom filters: BF.EXISTS, BF.MEXISTS, BF.CARD, BF.INFO, BF.DEBUG and BF.SCANDUMP."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ resulting *layout*, which gives the sizes of its sub-filters without allocating 
 calculation (`allocation_of`) to check that there is enough memory before it runs the write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -4,8 +4,6 @@ A filter consists of a bit array and a `Layout`. The layout divides the array in
 sub-filters. When the last layer is full, a scaling filter adds another one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from typing import ClassVar, Final, Self

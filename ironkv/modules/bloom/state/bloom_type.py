@@ -1,7 +1,5 @@
 """Definition of Bloom filters, which Redis has in the module RedisBloom."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

@@ -10,8 +10,6 @@ before it allocates any memory for bits.
 Almeida et al., "Scalable Bloom Filters", https://doi.org/10.1016/j.ipl.2006.10.007
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import Iterable

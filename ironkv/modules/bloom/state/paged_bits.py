@@ -8,8 +8,6 @@ So the array is a list of immutable 2 kB pages, and setting a bit replaces one p
 the list. A private copy, called a *fork*, stores only the pages that it has replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

@@ -8,8 +8,6 @@ string, and all other fields are unsigned integers. `state.rdb.formats.modules` 
 data of a Redis module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The rules of change feeds in the overview of `ironkv dump`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.cli.offline.state_listing import StateListing

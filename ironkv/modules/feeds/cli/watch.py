@@ -1,7 +1,5 @@
 """`ironkv watch`: prints the changes of keys as they happen, from a change feed."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -8,8 +8,6 @@ CREATE and DROP are always the last command of their Raft log entry, so the rule
 writes of one entry. The code that makes the records therefore needs to read the rules only once per entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -10,8 +10,6 @@ at the real sizes (`costs_on_draft`).
 can write to another database.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import cache
 from math import ceil

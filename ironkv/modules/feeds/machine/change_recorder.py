@@ -22,8 +22,6 @@ are upgraded. That includes changes to `PURGE_STEP`, `PURGE_WORK_NS` and the cos
 because these decide in which entry an expired key gets its record. See DESIGN.md.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Connects change feeds to a node: creates their components, and reports their status."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ironkv.modules.feeds.node.reports import ChangeFeedReports

@@ -4,8 +4,6 @@ This module only reads. The records of the feeds are written while log entries a
 `modules.feeds.machine.change_recorder`.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ironkv.modules.feeds.state.change_feeds import FEEDS, NAME_MAX, ChangeFeed, FeedRule

@@ -4,8 +4,6 @@ A change feed appends a *record* to a stream for each change of the keys that it
 memory and CPU time in addition to the write itself. `server.admission` calls this extra cost a *surcharge*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ A feed appends a *record* to its stream for each change of a key that its rule s
 `modules.feeds.machine.change_recorder` makes the records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple

@@ -5,10 +5,8 @@ A *node* is the JSON text of one value in a document, and the *root* is the text
 is one without `$`, such as `.users[0]`, and gets a single reply instead of one for each match.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from ironkv.errors import CommandError, LimitExceeded
 from ironkv.modules.json.state.document import JsonDocument
@@ -33,7 +31,7 @@ same mistakes.
 NO_KEY: Final = "ERR could not perform this operation on a key that doesn't exist"
 NO_PATH: Final = "ERR Path does not exist"
 
-ValueChange: TypeAlias = Callable[[Node], tuple[Node | None, Reply]]
+type ValueChange = Callable[[Node], tuple[Node | None, Reply]]
 """Function that changes one match. It returns the new value, or None for no change, and the reply.
 
 The caller must not use `new is old` to detect a change. Object identity can differ on a replica that has

@@ -1,7 +1,5 @@
 """Commands for arrays: JSON.ARRAPPEND, ARRINSERT, ARRPOP, ARRTRIM, ARRLEN and ARRINDEX."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

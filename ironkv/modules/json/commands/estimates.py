@@ -1,7 +1,5 @@
 """Predicts the size of the replies of JSON reads, and the memory that JSON writes need for parsing."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.modules.json.commands.access import check_size

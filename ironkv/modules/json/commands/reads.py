@@ -1,7 +1,5 @@
 """Reads of values of any kind, and of objects: JSON.GET, MGET, TYPE, RESP, OBJKEYS, OBJLEN and DEBUG."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

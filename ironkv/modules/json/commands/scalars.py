@@ -1,7 +1,5 @@
 """Commands for numbers, strings and booleans, such as JSON.NUMINCRBY, STRAPPEND, STRLEN and TOGGLE."""
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Writes of values of any kind: JSON.SET, JSON.MSET, JSON.MERGE, JSON.DEL and JSON.CLEAR."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError, CommandSyntaxError

@@ -6,8 +6,6 @@ CBOR library would also decode other tags. A client could trigger those decoders
 RESTORE, and replicas with different versions of the library could get different results.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """JsonDocument: the value of a key with the type `ReJSON-RL`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import ClassVar, Final, Self

@@ -7,11 +7,9 @@ sequence of names and indexes that leads to a value, such as `("users", 0)`. A *
 object.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from ironkv.modules.json.state.effort import Effort
 from ironkv.modules.json.state.nodes import OBJECT, Location, Member, Node, kind_of, with_members
@@ -21,7 +19,7 @@ DOCUMENT_BYTES_MAX: Final = 512 << 20
 """Maximum bytes of a document, as of a string."""
 
 
-NodeChange: TypeAlias = Callable[[int, Node | None], Node | None]
+type NodeChange = Callable[[int, Node | None], Node | None]
 """(position among the locations, present value) -> new value. None is a missing or a removed value."""
 
 

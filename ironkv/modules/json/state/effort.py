@@ -13,8 +13,6 @@ search indexes, which evaluate paths too: if a document is too expensive to inde
 To *open* an array or object means to scan its text in order to find its members.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import LimitExceeded

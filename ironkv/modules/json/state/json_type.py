@@ -1,7 +1,5 @@
 """Registers JSON documents as a data type, with their RDB encodings. Redis calls the type `ReJSON-RL`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

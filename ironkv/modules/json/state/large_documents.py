@@ -4,8 +4,6 @@ All oversized documents are collected, instead of failing at the first one. So a
 operator how high the limit must be.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.modules.json.state.document import JsonDocument

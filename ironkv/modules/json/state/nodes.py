@@ -6,10 +6,8 @@ A change replaces some of the members, and then *closes* the container, which jo
 text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 from msgspec import Raw
@@ -25,12 +23,12 @@ BOOLEANS: Final = b"tf"
 NUMBERS: Final = b"-0123456789"
 """Results of `kind_of`."""
 
-Node: TypeAlias = bytes
-Member: TypeAlias = str | int
+type Node = bytes
+type Member = str | int
 """The name of an object's member, or the index of an array's element."""
-Location: TypeAlias = tuple[Member, ...]
+type Location = tuple[Member, ...]
 """The names and absolute indexes that lead from the root of a document to one of its values."""
-MemberChange: TypeAlias = Callable[[Any, Node | None], Node | None]
+type MemberChange = Callable[[Any, Node | None], Node | None]
 """(name or index, present value) -> new value. None stands for a member that is missing, or is removed."""
 
 open_array: Final = msgspec.json.Decoder(list[Raw]).decode

@@ -5,8 +5,6 @@
 text is built once, at the end.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import Raw

@@ -17,8 +17,6 @@ grammar therefore needs a new feature level, which takes effect only once all no
 https://redis.io/docs/latest/develop/data-types/json/path/
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,10 +1,8 @@
 """JsonPath: a compiled path, which finds values in a document or in its decoded form."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec import Raw, Struct
 
@@ -27,7 +25,7 @@ ENCODE_BYTE_NS: Final = 5
 MATCH_BYTES: Final = 130
 """Memory for a match beside its text and the steps of its location."""
 
-PathMatch: TypeAlias = tuple[Location, Node]
+type PathMatch = tuple[Location, Node]
 
 
 class DocumentReader:

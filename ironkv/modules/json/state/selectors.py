@@ -6,12 +6,10 @@ array selects the first element. And if the two sides of a comparison match seve
 true if it is true for any pair of them.
 """
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 
 from msgspec import Struct
 
@@ -42,7 +40,7 @@ COMPILE_NS: Final = 10_000
 MATCH_BYTE_NS: Final = 5
 """Work for each unit of an expression's size: to compile it, and for each byte that it searches."""
 
-Place: TypeAlias = tuple[Decoded, Any, Any]
+type Place = tuple[Decoded, Any, Any]
 """A value that a selector has found: (value, place of its container, its name or index there).
 
 The last two are None for the value at which the search began.

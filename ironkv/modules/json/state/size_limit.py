@@ -9,8 +9,6 @@ larger document that was written under a higher limit. Clients may still change 
 make it larger.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import LimitExceeded

@@ -9,18 +9,16 @@ Error messages never quote msgspec, whose wording may change between versions. T
 stored in the replicated state, so they too must be identical on all nodes.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import accumulate
 from math import isinf
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
 from ironkv.errors import CommandError, FatalError
 
-Decoded: TypeAlias = Any
+type Decoded = Any
 """A JSON value as Python objects: a dict with str keys, a list, a str, an int, a float, a bool or None."""
 
 DEPTH_MAX: Final = 127

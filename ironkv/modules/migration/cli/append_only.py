@@ -5,8 +5,6 @@ during the replay. That is not needed, because Redis has written a DEL for each 
 later command used it.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -6,8 +6,6 @@ before anything is deleted. So the file is read twice: first to verify it and me
 send the keys. The state of an archive must be replayed, so all of it is in memory.
 """
 
-from __future__ import annotations
-
 import argparse
 from abc import ABC, abstractmethod
 from collections.abc import Iterator

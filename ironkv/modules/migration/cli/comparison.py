@@ -6,12 +6,10 @@ proxy moves the clients from Redis to the cluster, because the clients then keep
 settings are `maxmemory-policy` and `notify-keyspace-events`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import groupby
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ironkv.admin.client.access import Access
 from ironkv.admin.client.connection import Client, ErrorReply, InvalidReply, mapped
@@ -22,7 +20,6 @@ ACCEPT: Final = "--accept-different-access"
 EVENTS: Final = "notify-keyspace-events"
 _WITHOUT_EFFECT: Final = ("sanitize-payload", "skip-sanitize-payload", "resetchannels", "alldbs", "-@all")
 """Words of ACL LIST that only some versions print, and that add nothing to a new user."""
-_T = TypeVar("_T")
 
 
 class ListedUser(NamedTuple):
@@ -74,7 +71,7 @@ def _view_of(server: Access, side: str) -> ClientView:
     """Ask a server. `side` names it in messages. Raises OSError if the login fails."""
     view = ClientView()
 
-    def ask(subject: str, read: Callable[..., _T], *arguments: object) -> _T | None:
+    def ask[T](subject: str, read: Callable[..., T], *arguments: object) -> T | None:
         try:
             return read(*arguments)
         except (ErrorReply, InvalidReply) as error:

@@ -5,8 +5,6 @@ incomplete without any error. Every node counts evictions in INFO, but a restart
 nodes are asked, and an eviction is detected as long as one node of its shard has not restarted.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 

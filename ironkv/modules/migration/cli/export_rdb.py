@@ -5,8 +5,6 @@ as such. By default, the export therefore includes all entries in the log. That 
 node has acknowledged, but may also include a few final writes that were never acknowledged.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

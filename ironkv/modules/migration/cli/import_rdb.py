@@ -10,8 +10,6 @@ The definitions of search indexes cannot be read from an RDB file. The tool list
 out, or copies their definitions from the running Redis server given by `--indexes-from`.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import io
@@ -21,7 +19,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from ironkv.admin.client.cluster_client import ClusterClient
 from ironkv.admin.client.connection import ErrorReply
@@ -60,7 +58,7 @@ SHOWN_MAX: Final = 100
 CLUSTER: Final = "ironkv"
 """Default name of the cluster that --into creates."""
 
-Contents: TypeAlias = file.RdbReader | AppendOnlyReading | BackupReading
+type Contents = file.RdbReader | AppendOnlyReading | BackupReading
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -7,8 +7,6 @@ others. It stops checking once at least half of a batch turns out to be missing 
 batch follows MOVED redirects until each key has reached its shard.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterable, Iterator, Sequence

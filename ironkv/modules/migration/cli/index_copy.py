@@ -4,8 +4,6 @@ Every operation is safe to repeat. An index counts as copied if the cluster's FT
 definition, no matter which attempt created it.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterable
 from typing import Final

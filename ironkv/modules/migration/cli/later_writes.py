@@ -6,8 +6,6 @@ may lag. The cluster's log also grows without any client, for example with each 
 the later entries, and asks the operator only if one of them has a write.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Mapping
 from contextlib import closing

@@ -8,8 +8,6 @@ When a migration finishes, the tool makes the source reject writes, and the clus
 over. A cluster with that record refuses to start another migration.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

@@ -12,8 +12,6 @@ work even if the source is gone. A managed Redis service may not allow CLIENT LI
 nodes is mandatory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator

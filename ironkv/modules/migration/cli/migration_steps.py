@@ -23,8 +23,6 @@ if the slot is empty. If it has keys, the other primary replicates them to a sha
 and that shard stops its migration (`modules.migration.commands.follow`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import time

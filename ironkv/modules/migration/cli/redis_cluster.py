@@ -1,7 +1,5 @@
 """Redis Cluster as the source of a migration: its primaries, their slots, and whether any slot moves."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The option --relay-to of `ironkv proxy`. `modules.migration.proxy` implements the relaying."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

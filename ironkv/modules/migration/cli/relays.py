@@ -4,8 +4,6 @@ The leader knows these proxies only by their IRONKV RELAY, which needs no login,
 one. Each message therefore names the senders' addresses, and the operator can skip these checks alone.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.admin.client.access import Access

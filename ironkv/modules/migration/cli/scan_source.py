@@ -19,8 +19,6 @@ handling:
 - An application may turn the events off with CONFIG SET, so the tool keeps checking that setting.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import secrets

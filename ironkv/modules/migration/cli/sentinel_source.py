@@ -1,7 +1,5 @@
 """Redis with Sentinel as the source of a migration: its URL, its primary, and whether it is failing over."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import re

@@ -15,8 +15,6 @@ through. A source older than Redis 7.0 is fenced, but is kept paused as well, be
 `min-replicas-to-write`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 import zlib

@@ -6,8 +6,6 @@ has no effect on a replica until it is promoted. The replicas are fenced before 
 failover in the middle of the switch leads to a server that rejects writes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket

@@ -11,8 +11,6 @@ Each shard has its own log, so the functions take `attempts`, with one `Attempt`
 object holds the attempt's number, and says whether the shard had already switched before the attempt began.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from typing import Final, NamedTuple

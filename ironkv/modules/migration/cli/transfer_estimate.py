@@ -8,8 +8,6 @@ The first estimate uses the number of keys and the memory from INFO. It can be f
 take 15 times as long as their size suggests. So the estimate is repeated once the real throughput is known.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator, Mapping

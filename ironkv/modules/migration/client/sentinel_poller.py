@@ -7,8 +7,6 @@ Each Sentinel is polled by its own thread, so one that hangs does not delay the 
 called its *view*, has the primary's address and the configuration epoch, which rises with each failover.
 """
 
-from __future__ import annotations
-
 import ssl
 import threading
 from collections.abc import Callable, Sequence

@@ -8,8 +8,6 @@ themselves.
 https://redis.io/docs/latest/operate/oss_and_stack/management/sentinel/#configuration-epochs
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

@@ -11,8 +11,6 @@ so.
 https://redis.io/docs/latest/commands/ft.info/
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 

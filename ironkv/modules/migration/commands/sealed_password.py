@@ -12,8 +12,6 @@ As in SIV mode (RFC 5297), the tag serves as the nonce. It also shows whether de
 secret.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Iterable

@@ -11,8 +11,6 @@ anything by itself during a migration. JSON commands arrive unchanged. Commands 
 under internal names, such as `_FT.CREATE`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

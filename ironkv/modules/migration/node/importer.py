@@ -15,8 +15,6 @@ Two other events are written to the Raft log too, so that all nodes know of them
 failover of the source by Sentinel (`sentinel_poller`), and the loss or return of contact with the source.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import secrets

@@ -1,7 +1,5 @@
 """Prometheus metrics of a migration."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from prometheus_client.core import GaugeMetricFamily, Metric

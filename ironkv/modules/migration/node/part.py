@@ -1,7 +1,5 @@
 """The migration's `ModulePart`: builds the node's migration features, and reports their progress."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ironkv.features.pause import AllPaused

@@ -11,8 +11,6 @@ part of the replicated state. A lagging node does not reject a read immediately,
 checks again, so all nodes give the same answer. See DESIGN.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -18,8 +18,6 @@ So a connection from Sentinel gets a special reply to INFO, and is not allowed t
 the migration. Sentinel is recognized by its CLIENT SETNAME, which it sends before any of these commands.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

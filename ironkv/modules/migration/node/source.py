@@ -17,8 +17,6 @@ stops reading from the socket, so the backlog builds up at the source and not in
 https://redis.io/docs/latest/operate/oss_and_stack/management/replication/
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import socket

@@ -5,8 +5,6 @@ transaction. As in Redis, offsets count the bytes of the stream. `modules.migrat
 handles the differences between replicated commands and those of a client.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple

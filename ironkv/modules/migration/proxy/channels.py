@@ -6,8 +6,6 @@ In RESP2, a published message also looks just like a reply to LRANGE, so the pro
 client is subscribed.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 

@@ -7,8 +7,6 @@ bits in each cursor from Redis. Redis and Valkey ignore those bits, which are be
 table, while IronKV recognizes them and starts the scan again.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -5,8 +5,6 @@ over, the leader answers with a short lease that allows relaying to the Redis se
 stores each answer in the `Route`, and wakes the clients when their destination changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator, Sequence

@@ -7,8 +7,6 @@ blocking command is always a group of its own, so no request waits behind it at 
 owed, the queue holds only requests that have not run, and the proxy knows the connection's full state.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import islice
 from typing import Final

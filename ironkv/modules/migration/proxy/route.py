@@ -5,8 +5,6 @@ cluster takes over, each answer carries a short lease that allows relaying to Re
 only keeps track of the answers, and does no I/O.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from math import inf
 

@@ -10,8 +10,6 @@ script's text, and no Redis command returns it. So the proxy makes SCRIPT EXISTS
 has not seen as missing. The library then loads the script again, through the proxy.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 

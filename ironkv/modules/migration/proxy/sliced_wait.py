@@ -8,8 +8,6 @@ reply is the confirmation. So the proxy sends the command with a short timeout, 
 client's own timeout has passed.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

@@ -5,8 +5,6 @@ then its replication stream. Each log entry that holds commands from the stream 
 every node knows exactly how much of the stream its data includes, and a new leader resumes from there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum

@@ -5,8 +5,6 @@ itself. `ironkv migrate` reads this record to find out whether an interrupted sw
 proxies that *relay* their clients' requests to the source until the switch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import Enum
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The columns of the table of queues."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

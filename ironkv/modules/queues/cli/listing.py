@@ -1,7 +1,5 @@
 """The table of queues in the overview of `ironkv dump`."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """`ironkv queues`: shows the job queues of a running cluster."""
 
-from __future__ import annotations
-
 import argparse
 
 import msgspec

@@ -1,7 +1,5 @@
 """Prometheus metrics of queues: totals for anybody, and single queues for a scraper that has logged in."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

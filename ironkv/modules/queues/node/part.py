@@ -1,7 +1,5 @@
 """Connects the queues to a node, and reports them in INFO, the metrics and the web console."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

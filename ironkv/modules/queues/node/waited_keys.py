@@ -4,8 +4,6 @@ Clients also block on replies and locks. These keys come and go by the thousand,
 clients have waited for it for a while, and if its name neither has an id nor resembles that of many others.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator

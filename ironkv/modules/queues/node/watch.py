@@ -5,8 +5,6 @@ samples each known queue once. Both are generators, which are resumed for a few 
 A search that is behind also runs between those steps, outside the budget.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress

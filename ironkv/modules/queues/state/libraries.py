@@ -11,8 +11,6 @@ sure of, and their time must not grow with the backlog. tests/modules/queues/tes
 libraries.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator

@@ -7,8 +7,6 @@ Even that takes half a second. But a new key is always the last one of its slot.
 the next search only looks at the keys behind the one that was the last before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from contextlib import suppress
 from functools import partial

@@ -1,16 +1,14 @@
 """The table of queues, as the nodes report it and the tools show it."""
 
-from __future__ import annotations
-
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 from msgspec import Struct
 
 STUCK_S: Final = 300
 """Seconds for which jobs must wait, with none taken and no busy worker, until the queue is stuck."""
 
-End: TypeAlias = Literal["left", "right", "min", "max", "stream"]
-State: TypeAlias = Literal["ok", "paused", "busy", "stuck"]
+type End = Literal["left", "right", "min", "max", "stream"]
+type State = Literal["ok", "paused", "busy", "stuck"]
 
 
 class JobQueue(Struct, gc=False):

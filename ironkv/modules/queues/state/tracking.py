@@ -4,8 +4,6 @@ If the next job is still the one of the last sample, no job was taken in between
 movement, so a queue that works is never reported as stuck.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Final
 

@@ -1,11 +1,9 @@
 """Read-only access to the keys of a queue, which leaves no trace in statistics, caches or eviction."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 from ironkv.modules.queues.state.table import End
@@ -13,8 +11,6 @@ from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.keyspace.size_count import value_bytes
 from ironkv.state.slots import slot_of
 from ironkv.state.types.packing import PackedValue
-
-T = TypeVar("T")
 
 QUEUES_MAX: Final = 2_000
 """Maximum queues of a shard. It bounds the time for sorting and sending the table."""
@@ -85,7 +81,7 @@ class View:
         """Return the number of clients that are blocked on a key."""
         return None if self._blocked_on is None else self._blocked_on(self.database.index, key, group)
 
-    def shared(self, work: Callable[[View, bytes], T], prefix: bytes) -> T:
+    def shared[T](self, work: Callable[[View, bytes], T], prefix: bytes) -> T:
         """Return `work(self, prefix)`, which is computed only once for all queues of an application."""
         if (work, prefix) not in self._shared:
             self._shared[work, prefix] = work(self, prefix)

@@ -7,8 +7,6 @@ drops its own copy of the index in the background.
 Client libraries match on the error texts, so keep those unchanged.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from itertools import accumulate, islice

@@ -12,8 +12,6 @@ writes, including uncommitted ones of the same batch or transaction. If the inde
 query fails and nothing is changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Final

@@ -7,8 +7,6 @@ Redis's order, and reports 0 for statistics that IronKV does not collect.
 https://redis.io/docs/latest/commands/ft.info/
 """
 
-from __future__ import annotations
-
 import contextlib
 from itertools import chain
 from typing import TYPE_CHECKING, Final

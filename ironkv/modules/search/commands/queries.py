@@ -5,8 +5,6 @@ that a node without indexes never loads numpy. FT.CURSOR and FT.CONFIG are only 
 implemented in `modules.search.node`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.modules.search.commands.definitions import named_prefixes

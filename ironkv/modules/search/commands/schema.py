@@ -7,8 +7,6 @@ most error texts do not begin with `ERR`.
 https://redis.io/docs/latest/commands/ft.create/
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from enum import Enum, auto
 from math import isfinite

@@ -1,7 +1,5 @@
 """Commands of Redis's query engine that IronKV does not have. Their error names what is missing."""
 
-from __future__ import annotations
-
 from ironkv.state.commands.table import UNSUPPORTED
 
 

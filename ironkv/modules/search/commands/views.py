@@ -21,8 +21,6 @@ A long transaction may run its queries outside the event loop, in the thread tha
 time the event loop neither applies entries nor indexes keys, so only one thread uses an index at a time.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final

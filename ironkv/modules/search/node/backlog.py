@@ -5,8 +5,6 @@ backpressure, a bulk load would leave minutes of indexing work behind, and every
 all of that work.
 """
 
-from __future__ import annotations
-
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.modules.search.state.indexer import Indexer
 from ironkv.server.client import Client

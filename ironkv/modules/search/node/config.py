@@ -5,8 +5,6 @@ Each option is another name for a CONFIG directive. For example, TIMEOUT is `sea
 Like CONFIG SET, FT.CONFIG SET affects only this node.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.config.directives import UNSUPPORTED, directive_of_option, settings_of_option

@@ -18,8 +18,6 @@ is therefore still accepted, but only on the connection that has read the previo
 connection arrive in order, so the client cannot have missed that page.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Collection
 from functools import partial

@@ -4,8 +4,6 @@ The endpoints send FT.INFO and FT.SEARCH like an ordinary client. So their resul
 console's other reads.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final
 
 from msgspec import Meta, Struct

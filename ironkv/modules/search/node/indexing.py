@@ -21,8 +21,6 @@ This waiting only keeps queries from failing or running long. Results would be c
 each query corrects for the keys that are not indexed yet (`modules.search.commands.views`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

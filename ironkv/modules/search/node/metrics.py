@@ -1,7 +1,5 @@
 """Prometheus metrics of search."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from prometheus_client.core import Metric

@@ -1,7 +1,5 @@
 """Connects search to a node: creates its components, and reports their status."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from ironkv.features.pause import PausedForTransfer

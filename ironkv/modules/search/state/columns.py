@@ -5,8 +5,6 @@ simply scans the array, at a few nanoseconds per document. A tree would be faste
 millions of documents, but would need several times the memory and update time.
 """
 
-from __future__ import annotations
-
 import sys
 from array import array
 from bisect import bisect_left

@@ -7,12 +7,10 @@ A node builds these contents from its own keys, and they are not replicated. The
 in which the node indexed the keys, so no reply may depend on them.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from functools import cache
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import numpy as np
 from pyroaring import BitMap
@@ -35,7 +33,7 @@ from ironkv.state.types.field_expiry import NEVER
 from ironkv.state.types.sparse_tables import shrink_if_sparse, table_bytes
 from ironkv.state.types.values import Value
 
-FieldStore: TypeAlias = Postings | NumberColumn | PlaceColumn | VectorRows
+type FieldStore = Postings | NumberColumn | PlaceColumn | VectorRows
 
 WEIGHT_MAX: Final = 1 << 20
 """Largest effective WEIGHT of a TEXT field. Below it, all sums of frequencies are exact in a double."""

@@ -9,10 +9,8 @@ An `Evaluator` works on one *layer*: either the node's index, or the small tempo
 query's uncommitted and expired keys (`view`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 from pyroaring import BitMap
 
@@ -54,8 +52,6 @@ _COSTS: Final[dict[type[Clause], int]] = {
 """Order in which an intersection evaluates its clauses."""
 _COST_OF_OTHERS: Final = 2
 
-Store = TypeVar("Store")
-
 
 class Evaluator:
     """Evaluates the clauses of one query on one layer."""
@@ -69,7 +65,7 @@ class Evaluator:
         """Terms by pattern and field. Matching and scoring each need them."""
         self._kept_terms = 0
 
-    def store(self, field: int, kind: type[Store]) -> Store:
+    def store[Store](self, field: int, kind: type[Store]) -> Store:
         store = self.contents.stores[field]
         assert isinstance(store, kind)
         return store

@@ -5,12 +5,10 @@ stays out of the index, as in Redis, and nothing has to be rolled back. The erro
 and FT.INFO shows them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import chain
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from ironkv.modules.search.state.indexes import (
     DocumentType,
@@ -32,7 +30,7 @@ INDEXED_BYTES_MAX: Final = 2 << 20
 TERMS_MAX: Final = 100_000
 """Maximum number of different words and tags, and of elements of arrays, in one document."""
 
-FieldValues: TypeAlias = list[Any]
+type FieldValues = list[Any]
 """What a field's store takes: tags, lists of words, numbers, places or vectors."""
 
 _NUMBER_TYPES: Final = frozenset((int, float))

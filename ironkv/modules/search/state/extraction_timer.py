@@ -11,13 +11,9 @@ the event loop is blocked (`node.busy_signal`). It measures the thread's CPU tim
 overloaded machine does not trigger it. Extraction has no side effects, so it can be aborted at any point.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import FrameType
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 LIMIT_S: Final = 3.0
 """Seconds of CPU time for one document in one index. A document within the size limits needs about one."""
@@ -39,7 +35,7 @@ class ExtractionTimer:
         self._first_seen_s: float | None = None
         """CPU time at the first signal that has met the running extraction."""
 
-    def run(self, extract: Callable[..., T], document: object) -> T:
+    def run[T](self, extract: Callable[..., T], document: object) -> T:
         """Return the result of `extract` for a document. Raises ExtractionOverrun."""
         self._first_seen_s = None
         return extract(document)

@@ -8,8 +8,6 @@ All objects here are immutable. So the leader's private copy of the keyspace (a 
 node can detect an altered index by comparing the old and the new definition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 from enum import StrEnum
 from typing import Final

@@ -1,7 +1,5 @@
 """Literals that documents, queries and options have in common: numbers, ranges and places."""
 
-from __future__ import annotations
-
 from math import inf, isfinite, nan, nextafter
 from typing import Final
 

@@ -7,12 +7,10 @@ A query runs on one or two *layers*: the node's index, and a temporary index for
 (`view`). This file merges the matches of the layers.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 import numpy as np
 from msgspec import Struct
@@ -31,9 +29,8 @@ SORTED_AT_ONCE: Final = 1 << 14
 """Items that one call of `sorted` handles. Such a call cannot be interrupted."""
 _HITS_AT_ONCE: Final = 1 << 12
 
-Item = TypeVar("Item", bytes, float, tuple[Any, ...])
 
-_Ranked: TypeAlias = tuple[bool, float | bytes, bytes]
+type _Ranked = tuple[bool, float | bytes, bytes]
 """A document's place in an order: whether it sorts behind the others, its value, and its key."""
 
 
@@ -46,7 +43,9 @@ class Hit(Struct, gc=False):
     """By the names that the query yields. A document outside of a range has no distance for that range."""
 
 
-def first_in_order(items: Iterable[Item], count: int, *, descending: bool = False) -> list[Item]:
+def first_in_order[Item: (bytes, float, tuple[Any, ...])](
+    items: Iterable[Item], count: int, *, descending: bool = False
+) -> list[Item]:
     """Return the first `count` items in ascending or descending order, in steps that can be interrupted."""
     remaining = iter(items)
     runs = []

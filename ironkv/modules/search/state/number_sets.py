@@ -4,18 +4,16 @@ A document number is the small integer by which a search index refers to a key. 
 is always in ascending order, and related arrays, such as the scores, use the same order.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterable
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 from pyroaring import BitMap
 
-Numbers: TypeAlias = NDArray[np.uint32]
-Floats: TypeAlias = NDArray[np.float64]
+type Numbers = NDArray[np.uint32]
+type Floats = NDArray[np.float64]
 
 
 def as_array(numbers: BitMap) -> Numbers:

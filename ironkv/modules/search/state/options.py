@@ -1,7 +1,5 @@
 """Options that FT.SEARCH and FT.AGGREGATE have in common, with Redis's errors."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import CommandError

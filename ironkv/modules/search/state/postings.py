@@ -5,8 +5,6 @@ to shared strings. The sequence is needed to remove a document, because the key'
 Phrase queries use the sequence too, so the index needs no lists of word positions.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence

@@ -4,8 +4,6 @@ The input is one list of word positions for each clause of the query. For the qu
 `red car red`, that is `[0, 2]` and `[1]`. Each list is ascending and not empty.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from itertools import pairwise

@@ -4,8 +4,6 @@ A clause refers to a field by its position in `IndexDefinition.fields`. Referenc
 already been replaced by their values from PARAMS.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from ironkv.modules.search.state.term_selectors import TermSelector

@@ -21,8 +21,6 @@ This is Redis's dialect 2. Dialect 1 differs in three ways:
 Stop words, such as `the`, are ignored, so the methods return None for a clause that has only stop words.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from math import inf, isfinite
 from typing import Final

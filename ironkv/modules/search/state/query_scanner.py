@@ -8,8 +8,6 @@ exist. So `'run'` is the ordinary word `run` there, and matches `running` by ste
 relies on this.
 """
 
-from __future__ import annotations
-
 import re
 import string
 from enum import StrEnum

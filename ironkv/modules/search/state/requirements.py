@@ -5,8 +5,6 @@ virtual machines do not have them. There, `import numpy` raises no exception, bu
 SIGILL. A node with an index in its log would crash again at each start.
 """
 
-from __future__ import annotations
-
 import ctypes
 import platform
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Builds the RESP3 reply of FT.SEARCH and FT.AGGREGATE. Every node imports this, so it must not use numpy."""
 
-from __future__ import annotations
-
 from ironkv.resp.replies import Reply
 
 

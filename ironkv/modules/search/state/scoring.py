@@ -11,8 +11,6 @@ same to the last bit, however the node has numbered its documents, and whichever
 the node's index, or the query's temporary index (`view`).
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import Counter
 from collections.abc import Collection, Sequence

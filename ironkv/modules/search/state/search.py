@@ -3,8 +3,6 @@
 https://redis.io/docs/latest/commands/ft.search/
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Mapping
 from heapq import merge

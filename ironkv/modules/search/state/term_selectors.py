@@ -4,8 +4,6 @@ For example, the selector for `hel*` may select the terms `hello` and `help`. A 
 completely. Redis stops at 200 terms, and can therefore silently return an incomplete result.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -3,8 +3,6 @@
 Words are lower-case UTF-8 bytes. Bytes that are not valid UTF-8 are kept unchanged.
 """
 
-from __future__ import annotations
-
 import re
 import string
 from collections.abc import Callable

@@ -12,12 +12,10 @@ COSINE is 1 minus the cosine. The cosine of a zero vector with any vector is tak
 in that case, which cannot be sorted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import accumulate, chain
 from math import isfinite, sqrt
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -45,8 +43,8 @@ _SEVERAL_ROWS: Final = -2
 _SET_BYTES: Final = 220
 _SET_ENTRY_BYTES: Final = 80
 
-Matrix: TypeAlias = NDArray[np.floating[Any]]
-Rows: TypeAlias = NDArray[np.integer[Any]]
+type Matrix = NDArray[np.floating[Any]]
+type Rows = NDArray[np.integer[Any]]
 
 
 class Vector(NamedTuple):

@@ -7,8 +7,6 @@ layers, and sums the statistics for scoring over both. So the result is the same
 up-to-date index.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from typing import Final

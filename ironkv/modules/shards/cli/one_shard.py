@@ -10,8 +10,6 @@ A restored shard starts a new *history*. The first shard records this before the
 written, and from then on the cluster rejects the shard's old nodes (DESIGN.md).
 """
 
-from __future__ import annotations
-
 import argparse
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ slot map. The cluster then does the work by itself. So the tool can be interrupt
 again resumes watching.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -4,8 +4,6 @@ Before a cluster is sharded, its nodes count the requests that sharding would re
 keys in different hash slots, or that the proxy would have to split (`modules.shards.node.growth_check`).
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Iterator, Sequence

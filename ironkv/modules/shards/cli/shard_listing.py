@@ -1,7 +1,5 @@
 """Describes a shard for `ironkv dump`: its slots, and the internal sharding entries in its log."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from ironkv.cli.offline.state_listing import StateListing

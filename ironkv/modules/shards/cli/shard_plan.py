@@ -3,16 +3,14 @@
 A set of slots is an integer in which bit n stands for slot n.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from ironkv.admin.client.shard_status import ShardingStatus
 from ironkv.state.slot_ranges import bits_of, ranges_of, slots_in
 from ironkv.state.slots import SLOTS
 
-Owners: TypeAlias = Mapping[str, int]
+type Owners = Mapping[str, int]
 """Slots of each shard by its name, in the order of the map."""
 
 

@@ -1,7 +1,5 @@
 """Checks of `ironkv shards` before a change: whether a cluster can be a shard, and whether keys fit."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from itertools import product

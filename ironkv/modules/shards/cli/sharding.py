@@ -5,8 +5,6 @@ shard each belongs. This file is imported only for sharded clusters, because it 
 standard library.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Collection
 

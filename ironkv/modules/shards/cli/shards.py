@@ -1,7 +1,5 @@
 """`ironkv shards`: shows, adds and removes shards, and moves slots between them."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import time

@@ -7,8 +7,6 @@ Each of these writes is the last in its log entry. So all other writes of an ent
 `modules.shards.machine.slot_fence` needs to check their slots only once per entry.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

@@ -15,13 +15,11 @@ and `slot_fence` needs to check them only once per entry. The numeric tags and t
 part of the log format (design/data-format.md).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from hashlib import sha1
 from itertools import compress, islice, repeat
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -139,7 +137,7 @@ class Sweep(Struct, tag=6, array_like=True):
     maximum: int
 
 
-ShardStep: TypeAlias = (
+type ShardStep = (
     Learn
     | SharedUpdate
     | SetMembers

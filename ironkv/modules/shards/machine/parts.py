@@ -10,8 +10,6 @@ A large value is cut into *pieces*, which are spread over many parts (`pieces`).
 value during that time, its copy is abandoned, and later restarts from the beginning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final, NamedTuple

@@ -13,8 +13,6 @@ alone means that the library is unchanged. Without these omissions, each passwor
 all libraries again, and all libraries together would have to fit in one log entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property

@@ -9,8 +9,6 @@ The writes of Lua scripts are not checked here. The leader checks them while it 
 exact state that precedes the script's log entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 

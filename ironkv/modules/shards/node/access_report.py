@@ -4,8 +4,6 @@
 would expose them. The report contains no secrets, only hashes of them.
 """
 
-from __future__ import annotations
-
 from ironkv.config.access import access_settings
 from ironkv.features.admin.host_info import fingerprint
 from ironkv.resp.replies import Reply

@@ -8,8 +8,6 @@ first shard. When an update of the users arrives after such a gap, `features.acl
 connections whose user may have been deleted in that time.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

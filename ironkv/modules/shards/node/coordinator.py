@@ -9,8 +9,6 @@ Every heartbeat repeats the full status of its shard. So a new leader of the fir
 from its predecessor, and a lost message only causes a delay.
 """
 
-from __future__ import annotations
-
 from ironkv.modules.shards.machine.effects import Finish, Learn, RestartMove, SetMembers
 from ironkv.modules.shards.node.directory import Directory
 from ironkv.modules.shards.node.histories import HistoryCheck

@@ -9,11 +9,9 @@ first shard and to `FANOUT` other nodes, which take turns. The total traffic the
 with the number of shards. A node that has not heard from a shard asks that shard's nodes for a heartbeat.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from math import ceil
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from ironkv.message_pack import Mismatch, pack_fast
 from ironkv.modules.shards.node.messages import (
@@ -43,8 +41,6 @@ SILENT_ROUNDS: Final = 3
 """Missed heartbeats after which a shard counts as failed."""
 URGENT_MS: Final = 100.0
 """Interval of the heartbeats to the first shard while this shard waits for a decision from there."""
-
-B = TypeVar("B", bound=Body)
 
 
 class Heard(NamedTuple):
@@ -92,7 +88,7 @@ class Directory:
 
     # -- receiving
 
-    def on(self, kind: type[B], handler: Callable[[Envelope, B], None]) -> None:
+    def on[B: Body](self, kind: type[B], handler: Callable[[Envelope, B], None]) -> None:
         """Call `handler` for each message of this kind."""
         self._handlers.setdefault(kind, []).append(handler)
 

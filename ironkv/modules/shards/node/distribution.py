@@ -15,8 +15,6 @@ with a lower index than its last one. A round depends only on the two current st
 a failover or a lack of memory, the leaders simply run another round.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final, NamedTuple
 

@@ -19,8 +19,6 @@ resume serving the slots by its own decision. Its last part may still reach the 
 become the owner, and both shards would serve the slots.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, replace

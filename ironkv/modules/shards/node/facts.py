@@ -1,7 +1,5 @@
 """Collects health data from the nodes of other shards, by extending `features.health.exchange`."""
 
-from __future__ import annotations
-
 from ironkv.features.health.exchange import FactsExchange, FactsOfNode, FactsRound
 from ironkv.modules.shards.node.messages import FactsReply, FactsRequest
 from ironkv.modules.shards.node.shards import ShardNode, Shards

@@ -14,8 +14,6 @@ not depend on it, but on the later checks in `modules.shards.machine.slot_fence`
 https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/#redirection-and-resharding
 """
 
-from __future__ import annotations
-
 from binascii import crc_hqx
 from functools import partial
 from typing import Final

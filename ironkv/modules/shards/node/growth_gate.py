@@ -4,11 +4,9 @@ This is part of the preflight check (`growth_check`), and rejects nothing itself
 the proxy and the shards (`state.commands.routing`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import chain, islice
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from ironkv.errors import CommandError
 from ironkv.features.transactions.queue import TransactionQueue
@@ -21,7 +19,7 @@ from ironkv.state.commands.slot_checks import ONE_DATABASE
 from ironkv.state.commands.table import LOCAL, Args, Command, every
 from ironkv.state.slots import slot_of
 
-CountRequest: TypeAlias = Callable[[Client, Command, CommandError | None, Iterable[bytes]], None]
+type CountRequest = Callable[[Client, Command, CommandError | None, Iterable[bytes]], None]
 """Counts a request: (client, command, its error with shards or None if it would be split, its keys)."""
 
 

@@ -20,8 +20,6 @@ stopped node still takes part in Raft, and answers administrative commands. It d
 nothing to other shards.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

@@ -15,8 +15,6 @@ attempt. The leader of each shard deletes them in many small `Sweep` entries, so
 the shard.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import Final

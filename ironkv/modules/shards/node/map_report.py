@@ -1,7 +1,5 @@
 """Sends the slot map to proxies, as a part of each reply to their periodic IRONKV LEADER request."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ironkv.features.sessions.commands import NO_MAP

@@ -9,10 +9,8 @@ versions talk to each other during an upgrade. So never change a tag, and add a 
 default.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 
@@ -106,7 +104,7 @@ class ShownMap(Struct, frozen=True, array_like=True):
     digest: bytes
 
 
-Evidence: TypeAlias = ShardHistory | ShownMap | ShardMap
+type Evidence = ShardHistory | ShownMap | ShardMap
 """Fact that may prove that the history of a shard is obsolete (`histories`)."""
 
 
@@ -232,7 +230,7 @@ class FactsReply(Struct, tag=51, array_like=True):
     facts: bytes
 
 
-Body: TypeAlias = (
+type Body = (
     Heartbeat
     | HeartbeatRequest
     | MapNews

@@ -1,7 +1,5 @@
 """Reports unreachable shards, shards that are not in the slot map, and the age of that map."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

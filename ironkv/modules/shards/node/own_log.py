@@ -5,8 +5,6 @@ These entries are *steps* of sharding, such as storing imported keys or freezing
 time propose the step that the current state calls for.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable
 

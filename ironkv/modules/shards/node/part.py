@@ -1,7 +1,5 @@
 """Connects sharding to a node: creates its components, and hooks them into the core's features."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -6,8 +6,6 @@ its subscribers, so that they do not miss messages silently. Subscribers behind 
 forwarding, because the proxy subscribes at every shard.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

@@ -5,8 +5,6 @@ from the leader's next message. After an isolated write, that message is the nex
 often not see its own write. The leader therefore sends an extra message to announce the commit.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.replication.group import Group

@@ -6,8 +6,6 @@ of each row, in any order and any number of times. When an operator resets the c
 *round* begins, and counts from earlier rounds are ignored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

@@ -15,8 +15,6 @@ never use the file descriptors that the node reserves for its own shard and for 
 (`system.open_files`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable

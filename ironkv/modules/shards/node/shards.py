@@ -5,8 +5,6 @@ to a `ShardNode`. To *poll* a component means to let it look at the current stat
 next.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple

@@ -14,8 +14,6 @@ first shard therefore rejects a request as *stale* if the sender's users differ 
 senders that are not in the slot map, and checks the permissions again.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass

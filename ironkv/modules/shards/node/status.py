@@ -1,7 +1,5 @@
 """Reports on the shards of a cluster: SHARDS STATUS, MAP and SIZES, INFO fields, and the data for CLUSTER."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

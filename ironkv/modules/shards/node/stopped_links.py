@@ -14,8 +14,6 @@ reply would be wrong for three reasons:
   mean that nothing happened. A script cannot send the notice.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

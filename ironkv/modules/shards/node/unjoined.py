@@ -7,8 +7,6 @@ should be a shard, because it alone survives the loss of the disks. A new Redis 
 rejects requests in the same way.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

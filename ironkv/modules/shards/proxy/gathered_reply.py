@@ -3,8 +3,6 @@
 The request that one shard gets is called a *piece*. For MGET, it has only the keys of that shard.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from typing import Final

@@ -7,8 +7,6 @@ would look newer than the new map. So the last state is kept, and the new map co
 (DESIGN.md).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec import Struct

@@ -5,8 +5,6 @@ of the *first shard*, with which the cluster began, changes the map. The other s
 as they receive them. A `ShardMap` is immutable: each change returns a new map with a higher version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 from hashlib import blake2b

@@ -21,10 +21,8 @@ Each time a shard is restored from a backup, its log starts a new *history* (`Sh
 *token* is its random identity, which stays the same across restores.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import astuple, replace
@@ -40,7 +38,7 @@ from ironkv.state.tables.views import SlotOwnership
 PAST_MAPS: Final = 8_192
 """Number of earlier maps whose digests the first shard keeps. Changing it needs a new feature level."""
 
-Attempt: TypeAlias = tuple[int, int]
+type Attempt = tuple[int, int]
 """One try to copy the slots of a move: (term of the source's leader, number). A higher one is newer."""
 
 

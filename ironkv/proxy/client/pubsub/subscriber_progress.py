@@ -6,18 +6,16 @@ its number within that origin. A node sends the messages of an origin in order a
 only has to remember the subscriber's *progress*, which is one number for each origin.
 """
 
-from __future__ import annotations
-
 import re
 from math import ceil
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
 from ironkv.resp.positions import BEGUN, LOG, numbered_by
 from ironkv.state.commands.table import Args
 
-Name: TypeAlias = tuple[bytes, bytes]
+type Name = tuple[bytes, bytes]
 """One subscription: (prefix of its command, which is empty, `p` or `s`; channel or pattern)."""
 
 _match_head: Final = re.compile(rb">[67]\r\n\$\d\r\n([ps]?)message\r\n\$(\d+)\r\n").match

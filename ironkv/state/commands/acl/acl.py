@@ -4,8 +4,6 @@ Users are replicated, so ACL SETUSER and ACL DELUSER go through the log like any
 that display users, such as ACL LIST, are in `features.acl.commands`.
 """
 
-from __future__ import annotations
-
 import secrets
 from typing import Final
 

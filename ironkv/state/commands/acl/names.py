@@ -6,8 +6,6 @@ lists therefore requires a new *feature level*: a cluster-wide version number th
 nodes are upgraded.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.state.commands.table import TABLE

@@ -5,8 +5,6 @@ request is allowed if a single selector allows all of it. The *uses* of a key ar
 command needs for it: READ, WRITE or both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from enum import Enum
 from functools import lru_cache, partial

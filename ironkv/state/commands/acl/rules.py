@@ -9,8 +9,6 @@ when all nodes are upgraded and know the new commands.
 https://redis.io/docs/latest/commands/acl-setuser/
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import replace

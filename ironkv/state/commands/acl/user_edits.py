@@ -11,19 +11,16 @@ A start without the users looks like an edit that removes them. So the cluster r
 commands have changed its user. A line that returns is an edit of the remembered one, and undoes no command.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from hashlib import sha256
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from ironkv.state.tables.settings_users import RemovedLine, SettingsUsers
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, Selector, User
 
 OUTVOTED_MAX: Final = 64
-T = TypeVar("T")
-Allowed: TypeAlias = tuple[bool, tuple[T, ...]]
+type Allowed[T] = tuple[bool, tuple[T, ...]]
 """(Whether everything is allowed, as with `nopass` or `~*`; otherwise the items that are)."""
 
 
@@ -223,12 +220,12 @@ def _edited(before: User, after: User, current: User) -> User:
     )
 
 
-def _others(items: tuple[T, ...], known: tuple[T, ...]) -> tuple[T, ...]:
+def _others[T](items: tuple[T, ...], known: tuple[T, ...]) -> tuple[T, ...]:
     excluded = set(known)
     return tuple(item for item in items if item not in excluded)
 
 
-def _merged(before: Allowed[T], after: Allowed[T], current: Allowed[T]) -> Allowed[T]:
+def _merged[T](before: Allowed[T], after: Allowed[T], current: Allowed[T]) -> Allowed[T]:
     """Return a user's passwords, key patterns, channel patterns or selectors after an edit."""
     if before[0] == after[0] and set(before[1]) == set(after[1]):
         return current

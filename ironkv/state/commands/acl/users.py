@@ -7,8 +7,6 @@ the users from its ACL file. After a restore, it applies that file to the users 
 cluster has done so.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace

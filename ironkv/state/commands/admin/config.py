@@ -1,8 +1,6 @@
 """The arguments of CONFIG GET and CONFIG SET. `features.admin.config` runs these commands."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from ironkv.config.parameters import ALIASES, Changeable, EventClasses, InvalidParameter, Parameter
 from ironkv.errors import CommandError, CommandSyntaxError
@@ -15,7 +13,7 @@ from ironkv.state.tables.users import DEFAULT_NAME
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
 
-Wanted: TypeAlias = list[tuple[str, Parameter, str]]
+type Wanted = list[tuple[str, Parameter, str]]
 """(name, parameter, value) for each pair of a CONFIG SET."""
 
 

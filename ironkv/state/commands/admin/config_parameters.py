@@ -8,8 +8,6 @@ kinds:
     Fixed        a value that IronKV cannot change, such as `appendonly yes`. CONFIG SET rejects others.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from ironkv.config import parameters

@@ -5,8 +5,6 @@ replicas must choose the same encodings, so these parameters are replicated inst
 node (`state.tables.encoding_limits`).
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 

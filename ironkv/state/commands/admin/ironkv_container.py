@@ -3,8 +3,6 @@
 This file must be imported before any file that declares a subcommand.
 """
 
-from __future__ import annotations
-
 from ironkv.state.commands.containers import not_called
 from ironkv.state.commands.table import Route, command
 

@@ -1,7 +1,5 @@
 """Latency spikes by event, which the command LATENCY shows."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

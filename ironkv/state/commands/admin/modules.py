@@ -4,8 +4,6 @@ IronKV cannot load modules. It lists these because client libraries look for a m
 INFO before they use its commands.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.modules.registry import MODULES

@@ -5,8 +5,6 @@ hash-max-listpack-entries, this command includes them, so that the change is ato
 only encoding limits is logged as IRONKV THRESHOLDS instead.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import CommandError

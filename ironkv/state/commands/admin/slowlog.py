@@ -4,8 +4,6 @@ A command counts as slow by its own execution time. The time spent waiting for r
 not included.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import islice
 from typing import Final, NamedTuple

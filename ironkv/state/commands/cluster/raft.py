@@ -4,8 +4,6 @@ The node that receives such a command from a client validates it. If that node f
 leader validates it again.
 """
 
-from __future__ import annotations
-
 import re
 from ipaddress import IPv6Address
 from typing import Final

@@ -1,7 +1,5 @@
 """The cost limits of one request, and the limit on the total size of a transaction's replies."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec import Struct, field

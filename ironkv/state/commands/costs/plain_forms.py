@@ -11,8 +11,6 @@ The functions may be called before a request's syntax is checked, so they must c
 the right number of arguments. Only a function for `small_form_of` may raise CommandError.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

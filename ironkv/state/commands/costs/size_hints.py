@@ -9,8 +9,6 @@ A hint may be wrong by a factor of ten. But the hint for a short range must not 
 value, or each `LRANGE k 0 9` of a long list would be treated as an expensive read.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Estimates the memory of a reply with stream entries, from their number and the largest entry's size."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.state.commands.costs.model import UNKNOWN, stored

@@ -1,7 +1,5 @@
 """Places: members of a sorted set with geohashes as scores (see `state.types.geohash`)."""
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

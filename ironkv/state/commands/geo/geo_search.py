@@ -1,11 +1,9 @@
 """Searches for nearby places: GEOSEARCH, and its predecessor GEORADIUS."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator
 from operator import itemgetter
-from typing import Final, TypeAlias
+from typing import Final
 
 from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.quoting import decode_text
@@ -191,7 +189,7 @@ def radius_keys(args: Args) -> list[bytes]:
 # -- searching
 
 
-Found: TypeAlias = tuple[float, bytes, float, Place]
+type Found = tuple[float, bytes, float, Place]
 """A place within the area: (distance from the center in metres, member, score, coordinates)."""
 
 

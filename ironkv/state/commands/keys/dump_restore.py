@@ -1,7 +1,5 @@
 """DUMP and RESTORE: values in Redis's serialization format."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec import Struct

@@ -1,9 +1,7 @@
 """Deadlines of keys: EXPIRE, PERSIST, TTL and their variants."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
-from typing import Final, TypeAlias
+from typing import Final
 
 from ironkv.errors import CommandError
 from ironkv.resp.quoting import c_text
@@ -25,7 +23,7 @@ NO_KEY: Final = -2
 NO_DEADLINE: Final = -1
 
 
-Parsed: TypeAlias = tuple[Expiry, frozenset[bytes]]
+type Parsed = tuple[Expiry, frozenset[bytes]]
 """The expiry and the conditions of an EXPIRE."""
 
 

@@ -3,8 +3,6 @@
 EXPIRE and TTL are in `expire`, KEYS and SCAN are in `scan`, and OBJECT is in `object_info`.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError, CommandSyntaxError

@@ -1,7 +1,5 @@
 """OBJECT: the encoding and the reference count of a value, and how it was used."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import CommandError

@@ -28,8 +28,6 @@ the ordinary SCAN receives a cursor with a mark. It reads the mark as the high b
 then larger than the slot, so the scan of that slot starts again too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import copy
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """Elements of lists: find, count, change and remove them by index or value."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final, NamedTuple
 

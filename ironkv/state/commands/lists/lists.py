@@ -1,7 +1,5 @@
 """Lists: push, pop and move elements. Other commands for elements are in `list_elements`."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError, CommandSyntaxError, WrongType

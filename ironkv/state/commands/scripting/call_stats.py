@@ -1,7 +1,5 @@
 """Call statistics: counts and times of the commands that scripts call, for INFO commandstats."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Final
 

@@ -12,8 +12,6 @@ a bug. The replica skips the failed command and applies the rest. The nodes then
 out whose is correct (`divergence.comparison`).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace

@@ -7,12 +7,10 @@ replicated, so EVALSHA finds a script either on every node or on none.
 `redis_call` runs the commands that a script calls, and the package `ironkv.state.lua` runs the Lua code.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache, wraps
-from typing import Any, Final, NamedTuple, TypeVar, TypeVarTuple, cast
+from typing import Any, Final, NamedTuple, cast
 
 from ironkv.errors import CommandError, LimitExceeded
 from ironkv.resp.inline import split_words
@@ -28,8 +26,6 @@ from ironkv.state.lua.interpreter import SCRIPT_BYTES
 from ironkv.state.tables.scripts import ScriptCache
 from ironkv.state.tables.size_limits import ENTRY_BYTES, LOADED_SCRIPTS_BYTES, check_total
 
-T = TypeVar("T")
-Given = TypeVarTuple("Given")
 SHA_SIZE: Final = 40
 FLAGS: Final = frozenset({"no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"})
 KNOWN_SCRIPTS: Final = 512
@@ -52,7 +48,7 @@ class Script(NamedTuple):
 # -- the text of a script
 
 
-def cached_by_text(parse: Callable[[*Given], T]) -> Callable[[*Given], T]:
+def cached_by_text[*Given, T](parse: Callable[[*Given], T]) -> Callable[[*Given], T]:
     """Return a cached version of `parse`, whose last argument is the text of a script or library.
 
     The cache has up to `KNOWN_SCRIPTS` entries, and each keeps its text in memory. With the longest allowed
@@ -191,7 +187,7 @@ def _run(context: Context, db: Database, script: Script, args: Args, now_ms: int
     return enter_lua(db, lua.run, script.sha, script.source, keys, args[end:], commands)
 
 
-def enter_lua(db: Database, run: Callable[[*Given], T], *args: *Given) -> T:
+def enter_lua[*Given, T](db: Database, run: Callable[[*Given], T], *args: *Given) -> T:
     """Call `run`, which enters Lua, with `Keyspace.scripted` set."""
     keyspace = db.keyspace
     keyspace.scripted = True

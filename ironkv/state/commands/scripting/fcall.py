@@ -1,7 +1,5 @@
 """FCALL and FCALL_RO: run the functions of libraries, which `function_libraries` loads."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from enum import Enum, auto

@@ -5,8 +5,6 @@ with the list of functions that the code has registered, so the other replicas n
 The libraries are stored in `state.tables.libraries`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """The Lua state of one node."""
 
-from __future__ import annotations
-
 from functools import cached_property
 
 from ironkv.state.commands.redis_version import REDIS_VERSION

@@ -1,7 +1,5 @@
 """Read keys: the keys that scripts have read, for a client that caches their replies (CLIENT TRACKING)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

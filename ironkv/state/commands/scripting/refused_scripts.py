@@ -4,8 +4,6 @@ They change a table of banned scripts, which no longer affects whether a script 
 the digest of a state, so a replay must still fill it. No client can send these commands.
 """
 
-from __future__ import annotations
-
 from ironkv.errors import CommandError
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.table import RETIRED, Args

@@ -1,7 +1,5 @@
 """Set operations: intersections, unions and differences."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from itertools import filterfalse, islice
 from typing import Final

@@ -1,7 +1,5 @@
 """Ranges of sorted sets, by rank, by score or by the bytes of members: count, return, store, remove."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """ZUNION, ZINTER, ZDIFF and their variants. Plain sets are allowed, too: each of their members scores 1."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import islice, repeat
 from operator import itemgetter

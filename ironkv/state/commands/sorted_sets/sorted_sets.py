@@ -3,8 +3,6 @@
 ZRANGE and its variants are in `ranges`. ZUNION, ZINTER and ZDIFF are in `set_operations`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final, NamedTuple
 

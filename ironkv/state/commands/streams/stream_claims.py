@@ -1,7 +1,5 @@
 """XCLAIM and XAUTOCLAIM: transfer pending entries to another consumer."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple

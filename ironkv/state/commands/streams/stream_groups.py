@@ -1,7 +1,5 @@
 """Consumer groups: XGROUP, XACK, XACKDEL and XPENDING."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import NamedTuple
 

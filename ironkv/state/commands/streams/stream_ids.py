@@ -1,7 +1,5 @@
 """Stream ids in the forms that clients use: `1526919030474-55`, `5-*`, `-`, `+`, `(7-3`."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

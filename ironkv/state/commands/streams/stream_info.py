@@ -1,7 +1,5 @@
 """XINFO: the state of a stream, its groups and their consumers."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ which must happen only once. Finally, `new_entries` (XREAD) or `deliver` (XREADG
 returns None if there are none yet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Streams: add and remove entries. Reading is in `stream_reads`, consumer groups are in `stream_groups`."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ironkv.errors import CommandError, CommandSyntaxError

@@ -8,8 +8,6 @@ IFDEQ and IFDNE compare a digest instead of the value, so that a large value nee
 digest is the 64-bit XXH3 hash, as in Redis, which is not cryptographically secure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import takewhile
 from typing import Final, NamedTuple

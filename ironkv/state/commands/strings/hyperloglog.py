@@ -5,8 +5,6 @@ it cannot change the string. It uses a valid cached count if the header has one,
 count.
 """
 
-from __future__ import annotations
-
 from ironkv.errors import CommandError
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.table import ALL_KEYS, ONE_KEY, Args, Route, command

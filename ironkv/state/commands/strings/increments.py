@@ -1,7 +1,5 @@
 """Strings that contain numbers: INCR, DECR and their variants. `long_double` has INCRBYFLOAT's arithmetic."""
 
-from __future__ import annotations
-
 from ironkv.errors import CommandError, WrongType
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.arguments import INT64_MAX, INT64_MIN, integer

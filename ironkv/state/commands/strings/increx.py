@@ -4,8 +4,6 @@ The numbers are 64-bit integers, or with BYFLOAT the 80-bit floats of `long_doub
 and an `Arithmetic` object supplies the operations for each kind of number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 

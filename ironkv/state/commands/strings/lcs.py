@@ -15,8 +15,6 @@ To keep the number of rows small, there is one row for each byte of the shorter 
 versions, depending on which string is the shorter one.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import Final, NamedTuple

@@ -10,17 +10,15 @@ text in quadratic time, which would take half a millisecond here. So a long inpu
 rounding requires, and a long result is formatted with `decimal`, which takes linear time.
 """
 
-from __future__ import annotations
-
 import re
 from decimal import Context, Decimal
 from functools import cache
-from typing import Final, TypeAlias
+from typing import Final
 
 from ironkv.errors import CommandError
 from ironkv.state.commands.arguments import FLOAT_TEXT_MAX
 
-LongDouble: TypeAlias = "tuple[int, int] | Infinite"
+type LongDouble = tuple[int, int] | Infinite
 """(mantissa, exponent): mantissa * 2**exponent, with at most 64 bits of mantissa."""
 
 

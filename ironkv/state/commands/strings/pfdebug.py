@@ -1,7 +1,5 @@
 """PFDEBUG and PFSELFTEST: the encoding of a HyperLogLog, and a test of its estimates."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ironkv.errors import CommandError

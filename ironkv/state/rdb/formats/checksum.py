@@ -1,7 +1,5 @@
 """Checksum at the end of RDB files and payloads: CRC-64 with Jones's polynomial."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from anycrc import CRC

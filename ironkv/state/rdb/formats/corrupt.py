@@ -1,7 +1,5 @@
 """Errors for RDB data that cannot be read."""
 
-from __future__ import annotations
-
 from ironkv.errors import IronKVError
 
 

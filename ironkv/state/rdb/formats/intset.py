@@ -4,8 +4,6 @@ An intset begins with the size of each integer (2, 4 or 8 bytes) and the number 
 little-endian 32-bit fields. The integers follow in ascending order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from operator import lt
 from struct import Struct

@@ -10,8 +10,6 @@ Redis iterate backwards.
 https://github.com/antirez/listpack/blob/master/listpack.md
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 from struct import Struct

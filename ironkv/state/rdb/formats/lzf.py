@@ -8,8 +8,6 @@ Compressed data is a sequence of two kinds of instructions, shown here as bits:
 If L is 7 in a back reference, an extra byte stands between the two bytes, and is added to the length.
 """
 
-from __future__ import annotations
-
 from ironkv.state.rdb.formats.corrupt import Corrupt
 
 

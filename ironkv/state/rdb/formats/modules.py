@@ -7,8 +7,6 @@ and the opcodes are encoded as RDB lengths.
 Because each item has an opcode, a reader can skip the data of a module that it does not know.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

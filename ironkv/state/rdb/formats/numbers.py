@@ -3,8 +3,6 @@
 One value type has several type numbers, because Redis has added encodings over the years.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 VERSION: Final = 10

@@ -11,8 +11,6 @@ The first bits 11 mark a string in another format. The other six bits say which:
 integers of 1, 2 and 4 bytes, and 3 is a compressed string.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from struct import Struct
 from typing import Final

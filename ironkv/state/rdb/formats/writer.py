@@ -1,7 +1,5 @@
 """Writer for the basic parts of RDB: lengths and strings. `reader` describes the format."""
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

@@ -11,8 +11,6 @@ the key's length, the key, the value's length, the number of padding bytes (1), 
 https://rdb.fnordig.de/file_format.html
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

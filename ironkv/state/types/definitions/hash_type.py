@@ -3,8 +3,6 @@
 A field's *deadline* is its absolute expiry time in ms, as set by HEXPIRE.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, groupby
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Definition of sets, with their forms in RDB."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from ironkv.state.rdb.formats import intset, listpack, numbers

@@ -13,8 +13,6 @@ fields, the field names, and 0. Each entry then has these elements:
     count      the number of listpack elements above, for iterating backwards
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 

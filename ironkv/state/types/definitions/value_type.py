@@ -9,13 +9,11 @@ A subclass must define all others, or importing the package raises TypeError.
 tests/state/types/test_value_types.py checks each definition against the type's real behaviour.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import Enum, auto
 from inspect import get_annotations
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from ironkv.resp import keyspace_events
 from ironkv.state.rdb.formats.modules import ModuleId
@@ -29,7 +27,7 @@ PIECE_ELEMENTS: Final = 4_096
 MOVED_ITEM_BYTES: Final = 24
 """Bytes that each item adds to the size of a move's piece, so that the size also bounds the work."""
 
-Commands: TypeAlias = Iterator[list[bytes]]
+type Commands = Iterator[list[bytes]]
 """Commands, each as the list of its name and its arguments."""
 
 

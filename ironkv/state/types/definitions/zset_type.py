@@ -1,7 +1,5 @@
 """Definition of sorted sets, with their forms in RDB."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from math import isnan
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The sample of change feeds for `test_tables`. Their behaviour is tested in `tests.modules.feeds`."""
 
-from __future__ import annotations
-
 from ironkv.modules.feeds.state.change_feeds import ChangeFeed, ChangeFeeds, FeedRule
 from ironkv.state.types.stream_blocks import id_of
 

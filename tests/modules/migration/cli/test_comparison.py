@@ -1,7 +1,5 @@
 """The comparison of the source with the cluster, before the switch."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

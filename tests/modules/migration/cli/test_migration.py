@@ -1,7 +1,5 @@
 """Migration from a real redis-server under load, while the leader of the cluster is killed."""
 
-from __future__ import annotations
-
 import resource
 import sys
 import time

@@ -1,7 +1,5 @@
 """Migration from a real redis-server that refuses PSYNC, as managed services do."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """The steps "With Sentinel" of docs/migration.md on real servers, under a writer, as primaries die."""
 
-from __future__ import annotations
-
 import os
 import signal
 import ssl

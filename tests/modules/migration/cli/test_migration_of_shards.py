@@ -1,7 +1,5 @@
 """Migration from a real Redis Cluster under writes, which moves a slot and fails over meanwhile."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path

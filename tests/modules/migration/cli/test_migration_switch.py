@@ -1,7 +1,5 @@
 """The switch of a migration beside other operators, and a restore of a state from before the switch."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """The relay on real processes: two proxies and direct clients, through a failover and the switch."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import socket

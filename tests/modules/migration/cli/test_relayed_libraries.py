@@ -1,7 +1,5 @@
 """Relayed connections on real processes: the replies of a real Redis, and libraries that retry."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import subprocess

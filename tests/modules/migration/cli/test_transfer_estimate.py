@@ -1,7 +1,5 @@
 """The estimate before a transfer, and its advice on the source's replica buffer."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 from types import SimpleNamespace

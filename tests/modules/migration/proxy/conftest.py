@@ -1,7 +1,5 @@
 """A virtual cluster whose link to the source is played by the test."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.modules.migration.node.source import SourceLink

@@ -1,7 +1,5 @@
 """What becomes of a relayed connection at the switch, and when its proxy stops, in virtual time."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

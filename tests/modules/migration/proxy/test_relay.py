@@ -1,7 +1,5 @@
 """Each rule of the relay, in virtual time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

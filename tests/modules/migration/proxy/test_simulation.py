@@ -5,8 +5,6 @@ are isolated or replaced, disks stall, and the tool dies or gives up and is run 
 cancels the attempt, and releases the source if the log rules out the switch.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable, Generator

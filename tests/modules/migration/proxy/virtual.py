@@ -1,7 +1,5 @@
 """Real relays in front of virtual nodes and of a model of Redis, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

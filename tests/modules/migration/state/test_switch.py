@@ -1,7 +1,5 @@
 """The record of the switch."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.modules.migration.state.switch import SCAN_MARK, SWITCH, Switch, source_names

@@ -1,7 +1,5 @@
 """Clusters with an index."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.modules.search.node import indexing

@@ -1,7 +1,5 @@
 """Requests and replies that the tests of indexes share."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.node.virtual import Client

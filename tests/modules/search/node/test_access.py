@@ -1,7 +1,5 @@
 """FT.* names no keys, so a user needs access to every prefix of the index."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.modules.search.node.requests import ALL, CREATE

@@ -1,7 +1,5 @@
 """An extraction that overruns its time, or raises an exception, breaks one index on one node."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Any

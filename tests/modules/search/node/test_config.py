@@ -1,7 +1,5 @@
 """FT.CONFIG, and the settings that queries obey."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.modules.search.node.requests import ALL, CREATE, fill

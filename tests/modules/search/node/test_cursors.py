@@ -1,7 +1,5 @@
 """A cursor gives all its rows to its own user, or an error: by every way, and through faults."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

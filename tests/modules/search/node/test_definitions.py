@@ -1,7 +1,5 @@
 """FT.CREATE and its relatives, FT.INFO, and what is refused."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

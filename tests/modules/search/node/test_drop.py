@@ -1,7 +1,5 @@
 """FT.DROPINDEX DD and FT.DROP delete exactly the documents that a query would find."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The work between entries: slices, queries that wait, slowed writers, memory, and reports."""
 
-from __future__ import annotations
-
 import weakref
 from itertools import product
 from random import Random

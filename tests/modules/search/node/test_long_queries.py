@@ -1,7 +1,5 @@
 """Every node ends a query or a JSON read that takes too long, because no estimate can refuse it cheaply."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A node whose machine cannot load NumPy serves its keys, and explains why it has no indexes."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

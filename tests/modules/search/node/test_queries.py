@@ -1,7 +1,5 @@
 """A query is as current as a GET: after any change of keys, on every node, in pipelines and transactions."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Readiness and `ironkv status` wait for the builds that follow a node's own start, and for no others."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.features.health import warm_up

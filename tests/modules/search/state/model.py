@@ -5,8 +5,6 @@ tested, too. Any test can use it: create an index from `HASH_INDEX` or `JSON_IND
 `as_json` of some `random_document`, send a `random_search`, and pass the reply to `check`.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """An index over a dict of keys, without a node or a keyspace."""
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Iterable

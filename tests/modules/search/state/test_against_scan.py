@@ -1,7 +1,5 @@
 """Random documents and queries: the engine answers as a scan does, whatever the history of the index is."""
 
-from __future__ import annotations
-
 import os
 from random import Random
 

@@ -1,7 +1,5 @@
 """FT.AGGREGATE: its steps, reducers and expressions, and its limits."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shlex

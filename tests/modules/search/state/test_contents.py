@@ -1,7 +1,5 @@
 """Contents of an index: the values that they take or leave out, and their memory."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 from itertools import product

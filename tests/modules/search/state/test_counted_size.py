@@ -1,7 +1,5 @@
 """The memory of the indexes, as it counts against `maxmemory`."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -1,7 +1,5 @@
 """The table of search indexes. `tests/state/commands/test_index_definitions.py` tests its commands."""
 
-from __future__ import annotations
-
 from ironkv.modules.search.commands.schema import parse_create
 from ironkv.modules.search.state.indexes import IndexCatalog, create_command
 from ironkv.state.keyspace.keyspace import Keyspace

@@ -1,7 +1,5 @@
 """A query can end at any point, soon after the signal, and has changed nothing then."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Callable

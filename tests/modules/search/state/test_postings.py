@@ -1,7 +1,5 @@
 """The inverted index of one field."""
 
-from __future__ import annotations
-
 from pyroaring import BitMap
 
 from ironkv.modules.search.state.postings import Postings

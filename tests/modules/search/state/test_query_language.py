@@ -1,7 +1,5 @@
 """The query language by examples: what a query finds, and Redis's errors."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import tracemalloc

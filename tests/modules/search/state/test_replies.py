@@ -1,7 +1,5 @@
 """Replies of FT.SEARCH and FT.TAGVALS, and the errors of their options."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.errors import CommandError

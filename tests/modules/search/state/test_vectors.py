@@ -1,7 +1,5 @@
 """Vectors: all types and metrics, and results that do not depend on where a row is stored."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

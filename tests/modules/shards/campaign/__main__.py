@@ -3,8 +3,6 @@
 Without a row, all run. The exit status is 1 if a limit is missed. Times need a machine without other work.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import sys

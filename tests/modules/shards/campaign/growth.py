@@ -4,8 +4,6 @@ A real Redis gets the same keys and the same acknowledged changes, and at the en
 Further clients work on the slots that are moving, and their history must be linearizable.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

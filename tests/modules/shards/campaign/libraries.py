@@ -1,7 +1,5 @@
 """Cluster clients of redis-py, ioredis, node-redis and valkey-glide while shards are added and removed."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import subprocess

@@ -3,8 +3,6 @@
 Unlike `ClusterClient`, it keeps a connection to each shard, and divides a pipeline among them by slot.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import socket

@@ -1,7 +1,5 @@
 """The preflight check, on real applications behind a real proxy, which then grow and shrink."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Cluster clients during a rebalance. The campaign's action `clients` is the large version."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

@@ -1,7 +1,5 @@
 """Times of shards: the pause of a hand-over, the rate of a move, and the CPU time of a request."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import random

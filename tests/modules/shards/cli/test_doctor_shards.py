@@ -1,7 +1,5 @@
 """Findings and status of a cluster with shards, from simulated facts."""
 
-from __future__ import annotations
-
 from argparse import Namespace
 from dataclasses import replace
 

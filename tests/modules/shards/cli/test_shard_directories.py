@@ -1,7 +1,5 @@
 """Offline tools on the directories of shards, at each stage of a move."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Plans and memory checks of `ironkv shards`, without a cluster."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """`ironkv shards` and `ironkv cluster start --shards` with real nodes."""
 
-from __future__ import annotations
-
 import gc
 import json
 import re

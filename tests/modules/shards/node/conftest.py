@@ -1,7 +1,5 @@
 """Shards of virtual nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

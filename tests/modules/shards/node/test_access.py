@@ -1,7 +1,5 @@
 """Permissions for changing the state that all shards share: users, functions and encoding limits."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

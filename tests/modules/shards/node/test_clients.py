@@ -1,7 +1,5 @@
 """A sharded cluster as clients see it: redirects, CLUSTER, messages, users and functions."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.features.pubsub import throttle

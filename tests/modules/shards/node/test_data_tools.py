@@ -1,7 +1,5 @@
 """What leaves a shard as an RDB file, and what a shard takes from a Redis server."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

@@ -1,7 +1,5 @@
 """SHARDS DISABLE: the only shard becomes a cluster without shards, and can grow again."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

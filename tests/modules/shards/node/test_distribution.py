@@ -1,7 +1,5 @@
 """Users and libraries reach the other shards in bounded pieces, and never cost a node."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Any
 from unittest import mock

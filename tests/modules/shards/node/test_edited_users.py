@@ -1,7 +1,5 @@
 """An edit of the users in the settings, with shards: the voters of the first shard decide for all."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.features.acl.test_edited_users import APP, NEW_APP, ask, restart, valid

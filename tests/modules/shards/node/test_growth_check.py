@@ -1,7 +1,5 @@
 """The preflight check: what it counts, who sees it, and that no failure of a node silences it."""
 
-from __future__ import annotations
-
 import shutil
 from typing import Any
 

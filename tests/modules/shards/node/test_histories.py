@@ -1,7 +1,5 @@
 """Shards whose volumes are set back, or that are replaced: who stops serving, and who does not."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

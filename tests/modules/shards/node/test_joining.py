@@ -1,7 +1,5 @@
 """Joining shards: every setting and user that decides about access is compared."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

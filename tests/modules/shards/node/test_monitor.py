@@ -1,7 +1,5 @@
 """What a node tells operators about its shard: INFO, and the survey of the console."""
 
-from __future__ import annotations
-
 import pytest
 
 from ironkv.admin.client.connection import info

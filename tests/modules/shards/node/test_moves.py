@@ -1,7 +1,5 @@
 """Moves of slots between shards of real nodes, in virtual time. M1 to M13: see their DESIGN.md."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Moves that meet evictions, clocks, full targets, new leaders and late messages."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from itertools import count

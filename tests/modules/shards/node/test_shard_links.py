@@ -1,7 +1,5 @@
 """Links between shards over real sockets, and the file descriptors that they take."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

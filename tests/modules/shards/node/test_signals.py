@@ -1,7 +1,5 @@
 """What cluster clients act on: the health of nodes, the map of a loading node, epochs, and kinds of ports."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Shards whose disks all need 5 s for a write: clients wait, and get no error."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

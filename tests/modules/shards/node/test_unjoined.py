@@ -1,7 +1,5 @@
 """`cluster.sharded`: a cluster that is meant to be a shard, and is none."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

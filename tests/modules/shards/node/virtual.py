@@ -1,7 +1,5 @@
 """Several clusters of virtual nodes (`tests.node.virtual`) with one clock, as the shards of one cluster."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from itertools import count

@@ -1,7 +1,5 @@
 """The table that outlasts SHARDS DISABLE. `tests/modules/shards/node/test_disabling.py` tests its use."""
 
-from __future__ import annotations
-
 from ironkv.modules.shards.state.former_sharding import FormerSharding
 from ironkv.modules.shards.state.shard_map import Shard, ShardMap
 from ironkv.modules.shards.state.sharding import Sharding

@@ -4,8 +4,6 @@ The gates keep such a write out of the log, so no simulation reaches the fence. 
 if a gate has a bug.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

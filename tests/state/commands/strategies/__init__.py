@@ -4,8 +4,6 @@ A new data type needs a module with a list of strategies, which generate argumen
 `GROUPS`. If some of its replies have no order, they need functions in `compare.MEANINGS`.
 """
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from tests.state.commands.strategies import (

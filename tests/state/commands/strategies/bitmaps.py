@@ -1,7 +1,5 @@
 """Random commands on bitmaps."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from tests.state.commands.strategies.common import ODD_INTEGERS, Args, any_integers, call, several, texts

@@ -1,8 +1,6 @@
 """Keys, values and numbers that tend to find faults, and functions that build commands."""
 
-from __future__ import annotations
-
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from hypothesis import strategies as st
 
@@ -20,8 +18,8 @@ class Later(NamedTuple):
         return b"%d" % ((self.amount_s + 10 * place) * self.per_second)
 
 
-Word: TypeAlias = bytes | Later
-Args: TypeAlias = list[Word]
+type Word = bytes | Later
+type Args = list[Word]
 
 KEYS = [b"a", b"b", b"c", b"{a}1", b"", b"k\xff\r\n", b"key:1"]
 """Few keys, so that commands use the same ones. `a` and `{a}1` share a slot."""

@@ -1,7 +1,5 @@
 """Commands for values of any type, which run between the commands under test."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from tests.state.commands.strategies import expiration

@@ -1,7 +1,5 @@
 """Random DUMP and RESTORE commands."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from ironkv.state.rdb.payload import dump

@@ -1,7 +1,5 @@
 """Random expiry commands."""
 
-from __future__ import annotations
-
 from tests.state.commands.strategies.common import (
     call,
     keys,

@@ -1,7 +1,5 @@
 """Random commands for deadlines of hash fields. Their short times do not suit `GROUPS`."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from tests.state.commands.strategies.common import Args, call, option

@@ -1,7 +1,5 @@
 """Random commands on keys of any type, and on databases."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from tests.state.commands.strategies.common import any_integers, call, keys, option, options, several, texts

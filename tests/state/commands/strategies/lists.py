@@ -1,7 +1,5 @@
 """Random list commands."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from tests.state.commands.strategies.common import any_integers, call, cased, keys, option, options, several

@@ -3,8 +3,6 @@
 A script gets the arguments of its command as ARGV.
 """
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from tests.state.commands.strategies.common import Args, call, option, options, several

@@ -1,7 +1,5 @@
 """Random KEYS and SCAN commands."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from tests.state.commands.strategies.common import any_integers, call, option, options

@@ -1,7 +1,5 @@
 """Random SORT commands, and writes of the data that they use."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from tests.state.commands.strategies.common import (

@@ -1,7 +1,5 @@
 """Random stream commands. The ids of new entries grow by ten with each place in the sequence."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from tests.state.commands.strategies.common import (

@@ -1,7 +1,5 @@
 """Random commands on sorted sets."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from tests.state.commands.strategies.common import (

@@ -1,7 +1,5 @@
 """FT.AGGREGATE: runs the steps of a request on the matches of its query."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -5,8 +5,6 @@ GROUPBY on three lists visits every combination of their elements. The general t
 enough protection: memory runs out before that limit is reached, and the operator can disable the limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The rows that pass through an FT.AGGREGATE pipeline, and the context that all its steps share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

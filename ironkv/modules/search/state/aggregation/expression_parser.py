@@ -9,8 +9,6 @@ and `^`. As in Redis, a unary sign binds tighter still, so `-2^2` is 4. `^` is r
 c` is a syntax error.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable

@@ -5,8 +5,6 @@ infinity, and an undefined result is NaN. A comparison gives 1 or 0. Zero, null,
 empty list count as false.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Callable

@@ -7,8 +7,6 @@ are in bytes, and `upper` and `lower` change only ASCII letters.
 https://redis.io/docs/latest/develop/ai/search-and-query/advanced-concepts/aggregations/
 """
 
-from __future__ import annotations
-
 import math
 import re
 import time

@@ -1,10 +1,8 @@
 """Pages: the reply of FT.AGGREGATE, as a whole or in the parts that a cursor hands out."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -18,7 +16,7 @@ PAGE_BYTES_MAX: Final = 16 << 20
 REPLY_ROW_BYTES: Final = 700
 """Further memory of a row while it is part of a reply, in the forms for both protocols and encoded."""
 
-FinishedRow: TypeAlias = tuple[Any, ...]
+type FinishedRow = tuple[Any, ...]
 """A row as alternating names and values. A value is a string, None, or a tuple of these."""
 
 _OBJECT_BYTES: Final = 48

@@ -1,12 +1,10 @@
 """Reducers: what REDUCE computes from the rows of a group. All but RANDOM_SAMPLE are exact."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 
@@ -31,7 +29,7 @@ SAMPLE_MAX: Final = 1_000
 ELEMENT_NS: Final = 300
 """Work for one element of a list."""
 
-Properties: TypeAlias = Mapping[bytes, PropertyValue]
+type Properties = Mapping[bytes, PropertyValue]
 
 _ENTRY_BYTES: Final = 100
 """Memory of an entry in a dict, also while the dict grows."""

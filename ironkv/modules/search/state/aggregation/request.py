@@ -8,8 +8,6 @@ the query cannot be parsed before PARAMS, which may be the last argument.
 https://redis.io/docs/latest/commands/ft.aggregate/
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from typing import Final

@@ -5,11 +5,9 @@ data, and they charge that memory to the aggregation's budget (`Allowance`). So 
 by tag needs memory only for the groups, not for the documents.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import product
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 
@@ -42,7 +40,7 @@ SORTED_BY_DEFAULT: Final = 10
 SORT_SLACK: Final = 32
 """A sort for the first n rows collects 2n rows plus this many, and then discards all but the first n."""
 
-Rows: TypeAlias = Iterable[PipelineRow]
+type Rows = Iterable[PipelineRow]
 
 
 class PipelineStep(Struct, frozen=True):

@@ -5,8 +5,6 @@ because Python's `strptime` does not support `%F`, `%T` and `%s`. `strptime` als
 compiles regular expressions. If a slow query were aborted at that point, the lock might never be released.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from datetime import date

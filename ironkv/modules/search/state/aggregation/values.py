@@ -1,16 +1,14 @@
 """Values of properties, and how they are converted and compared."""
 
-from __future__ import annotations
-
 from math import nan
-from typing import Final, TypeAlias
+from typing import Final
 
 from ironkv.errors import CommandError
 from ironkv.modules.search.state.literals import format_number, parse_number, shown
 
-Scalar: TypeAlias = float | bytes | None
+type Scalar = float | bytes | None
 """A number, a string or null."""
-PropertyValue: TypeAlias = Scalar | tuple[Scalar, ...]
+type PropertyValue = Scalar | tuple[Scalar, ...]
 """A scalar, or a list such as `split` and TOLIST make. Lists are never nested."""
 
 VALUE_BYTES: Final = 48
