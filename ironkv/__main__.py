@@ -226,8 +226,8 @@ def _serve(settings: Settings) -> int:
         _check_files(Path(settings.node.data_dir))
         # Imported late, so that `--help` and an error in the settings need not wait for these.
         from ironkv.features.memory.allocator import configure_allocator
-        from ironkv.node.http.node_adapter import open_http
         from ironkv.node.node import Node
+        from ironkv.web.node_adapter import open_http
 
         configure_allocator()
         with _free_ports(settings):

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from types import CodeType, FrameType
 from typing import Any, Final
 
-from ironkv.modules.registry import MODULES
+from ironkv.hooks.registry import MODULES
 
 _MODULES: Final = {
     "ironkv.state.commands": True,

@@ -43,7 +43,7 @@ LIVE_REDIS = {"IRONKV_LIVE_REDIS": "1"}
 QUICK = (
     "tests/state/commands", "tests/state/keyspace", "tests/state/types", "tests/raft", "tests/resp",
     "tests/state/lua", "tests/modules/json",
-    "tests/features/admin", "tests/features/cluster", "tests/storage/snapshots",
+    "tests/features/management", "tests/features/cluster", "tests/storage/snapshots",
     *(str(path.relative_to(ROOT)) for path in sorted(Path(__file__).parent.glob("test_*.py"))),
 )  # fmt: skip
 LONG = (

@@ -175,8 +175,8 @@ def _enter(log: int, report: int, words: list[str], environment: dict[str, str],
 
 
 def main() -> None:
-    import ironkv.node.http.node_adapter
-    import ironkv.node.node  # noqa: F401
+    import ironkv.node.node
+    import ironkv.web.node_adapter  # noqa: F401
 
     gc.collect()
     gc.freeze()

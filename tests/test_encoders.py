@@ -10,7 +10,7 @@ import resource
 from pathlib import Path
 
 from ironkv import message_pack
-from ironkv.node.http.json_api import json_response
+from ironkv.web.json_api import json_response
 from ironkv.replication.peers import wire
 from ironkv.resp.doubles import format_floats
 from ironkv.state.machine import entry_codec

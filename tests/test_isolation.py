@@ -24,7 +24,7 @@ MAY_USE_OTHER_CLOCKS = {
     "system.clock": "it defines the system's clock",
     "node.join": "it waits for real sockets before the node exists",
     "modules.migration.node.source": "its thread sleeps until the event loop has taken what it has read",
-    "features.admin.info": "INFO only shows the kernel's account of the processor time",
+    "features.management.info": "INFO only shows the kernel's account of the processor time",
     "state.commands.admin.process_memory": "it asks `getrusage` for memory, not for time",
 }
 LUA_WITH_A_CLOCK = {

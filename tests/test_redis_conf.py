@@ -16,7 +16,7 @@ from ironkv.config.settings import LIVE, ConfigError, Settings
 from ironkv.config.sources import load
 from ironkv.errors import CommandError
 from ironkv.features.acl.acl_file import read_users
-from ironkv.features.admin.config_rewrite import rewrite
+from ironkv.features.management.config_rewrite import rewrite
 
 DEBIAN = Path("/etc/redis/redis.conf")
 FILE = Path("redis.conf")

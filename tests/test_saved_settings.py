@@ -10,7 +10,7 @@ from ironkv.config.settings import ConfigError, Settings
 from ironkv.config.sources import CREDENTIALS, load
 from ironkv.config.validation import keys
 from ironkv.features.acl.acl_file import read_users
-from ironkv.features.admin.config_rewrite import rewrite
+from ironkv.features.management.config_rewrite import rewrite
 from ironkv.system import units
 from ironkv.system.user_input import as_utf8
 

@@ -10,7 +10,7 @@ from ironkv import exit_status
 from ironkv.cli.arguments import CommandLineParser, add_command, suggestion
 from ironkv.cli.pages import installed_folder
 from ironkv.cli.subcommand import Heading, Subcommand
-from ironkv.modules.registry import provided
+from ironkv.hooks.registry import provided
 from ironkv.system.redaction import without_secrets
 
 _is_url = re.compile(r"(redis|valkey)s?://").match

@@ -14,7 +14,7 @@ from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.local.directory import ClusterDirectory
 from ironkv.cli.online import connection_options
 from ironkv.config import parameters
-from ironkv.modules.registry import provided
+from ironkv.hooks.registry import provided
 from ironkv.system import log_format, systemd, tls
 from ironkv.system.certificates import ContextSource
 from ironkv.system.open_files import raise_open_files_limit

@@ -23,7 +23,7 @@ from ironkv.config.parameters import (
 from ironkv.config.redis_conf import Directive, line_of, working_directory
 from ironkv.config.settings import Settings
 from ironkv.config.validation import Layer, keys, nest
-from ironkv.modules.registry import MODULES
+from ironkv.hooks.registry import MODULES
 from ironkv.system.redaction import without_secrets
 from ironkv.system.user_input import InputError, expanded
 

@@ -13,18 +13,6 @@ from ironkv.features.acl.commands import AclCommands
 from ironkv.features.acl.edited_users import AwaitingRestoredUsers, EditedUsers
 from ironkv.features.acl.first_users import AwaitingUsers, FirstUsers
 from ironkv.features.acl.protected_mode import ProtectedMode
-from ironkv.features.admin.client_list import ClientList
-from ironkv.features.admin.config import ConfigCommands
-from ironkv.features.admin.connection_commands import ConnectionCommands
-from ironkv.features.admin.debug import Debug
-from ironkv.features.admin.flush_log import FlushLog
-from ironkv.features.admin.info import Info
-from ironkv.features.admin.latency import LatencyMonitor
-from ironkv.features.admin.no_touch import NoTouch
-from ironkv.features.admin.shutdown import Shutdown
-from ironkv.features.admin.slowlog import CommandLogs
-from ironkv.features.admin.snapshots import Snapshots
-from ironkv.features.admin.sync import Sync
 from ironkv.features.announcements import Announcements
 from ironkv.features.audit.audit import Audit
 from ironkv.features.blocking.blocking import Blocking
@@ -52,6 +40,18 @@ from ironkv.features.limits.client_memory import ClientMemory
 from ironkv.features.limits.rate_limits import RateLimits
 from ironkv.features.limits.spared_requests import SparedPace
 from ironkv.features.limits.timeouts import Timeouts
+from ironkv.features.management.client_list import ClientList
+from ironkv.features.management.config import ConfigCommands
+from ironkv.features.management.connection_commands import ConnectionCommands
+from ironkv.features.management.debug import Debug
+from ironkv.features.management.flush_log import FlushLog
+from ironkv.features.management.info import Info
+from ironkv.features.management.latency import LatencyMonitor
+from ironkv.features.management.no_touch import NoTouch
+from ironkv.features.management.shutdown import Shutdown
+from ironkv.features.management.slowlog import CommandLogs
+from ironkv.features.management.snapshots import Snapshots
+from ironkv.features.management.sync import Sync
 from ironkv.features.memory.expired_first import PausedForExpiredKeys
 from ironkv.features.memory.memory import NodeMemory
 from ironkv.features.monitor import Monitors

@@ -12,7 +12,7 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from ironkv.modules.registry import provided
+from ironkv.hooks.registry import provided
 from ironkv.node.address_check import AddressCheck
 from ironkv.node.busy_signal import BusySignal
 from ironkv.node.features import GATES, WRAPPERS, Features

@@ -16,7 +16,7 @@ from ironkv.admin.client.connection import PASSWORDS, Client
 from ironkv.cli.__main__ import main
 from ironkv.cli.online.connection_options import access_from
 from ironkv.cli.parser import SUBCOMMANDS, build_parser, parse, subparsers
-from ironkv.modules.registry import MODULES
+from ironkv.hooks.registry import MODULES
 from ironkv.version import full_version
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -50,7 +50,7 @@ def test_help_imports_almost_nothing() -> None:
     assert {name for name in modules if name.startswith("ironkv.")} - descriptions <= {
         "ironkv.cli", "ironkv.cli.__main__", "ironkv.cli.arguments", "ironkv.cli.parser",
         "ironkv.cli.subcommand", "ironkv.errors", "ironkv.exit_status", "ironkv.modules",
-        "ironkv.modules.module", "ironkv.modules.registry", "ironkv.system", "ironkv.system.redaction",
+        "ironkv.hooks.module", "ironkv.hooks.registry", "ironkv.system", "ironkv.system.redaction",
         "ironkv.system.log_output", "ironkv.version", "ironkv.cli.pages",
     }  # fmt: skip
     assert not modules & {"asyncio", "ssl", "subprocess"}

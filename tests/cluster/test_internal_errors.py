@@ -13,7 +13,7 @@ from tests.cluster.conftest import CALM
 from tests.cluster.planted_exceptions import PlantedExceptions, pid_of
 from tests.health.observers import tool, wait_until_healthy
 from tests.health.sick_states import SETTINGS
-from tests.node.http.conftest import TOKEN, get
+from tests.web.conftest import TOKEN, get
 
 pytestmark = pytest.mark.system
 

@@ -9,9 +9,9 @@ from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.admin.diagnosis.proxy_checks import proxies_of
 from ironkv.features.health import exchange, last_backup, proxies, recent
 from ironkv.features.health.exchange import GatheredFacts
-from ironkv.node.http.findings import HealthVerdict, verdict_of
-from ironkv.node.http.node_stats import collect_stats
 from ironkv.system import cpu_meter
+from ironkv.web.findings import HealthVerdict, verdict_of
+from ironkv.web.node_stats import collect_stats
 from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.server.test_call_counts import calls_in
 

@@ -1,6 +1,6 @@
 """What a new leader says about a follower that has confirmed nothing to it yet."""
 
-from ironkv.node.http.node_stats import collect_stats
+from ironkv.web.node_stats import collect_stats
 from tests.features.test_health import fields
 from tests.node.virtual import Maker
 

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 from tests.modules.archive.s3 import S3Server
-from tests.node.http.chromium import Page
+from tests.web.chromium import Page
 
 
 def serve_bucket(host: str, credentials: Path) -> None:

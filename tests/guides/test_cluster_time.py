@@ -14,7 +14,7 @@ from tests.guides.by_hand import move_away, name_all_nodes, set_cluster, start_a
 from tests.guides.history import assert_has_all_data, cluster_with_history, wait_for_vote
 from tests.guides.sections import Section
 from tests.health.observers import Problem, texts_of, tool
-from tests.node.http.conftest import TOKEN, get
+from tests.web.conftest import TOKEN, get
 
 pytestmark = pytest.mark.system
 

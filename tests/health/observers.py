@@ -14,9 +14,9 @@ from ironkv.admin.diagnosis.findings import INTERNAL_ERROR
 from ironkv.cli.__main__ import main
 from ironkv.exit_status import FAILED, TEMPORARY_FAILURE
 from ironkv.testing import Node, wait_for
-from tests.node.http.conftest import TOKEN, get
-from tests.node.http.test_prometheus import RULES
 from tests.programs import PROMTOOL
+from tests.web.conftest import TOKEN, get
+from tests.web.test_prometheus import RULES
 
 
 class Problem(NamedTuple):

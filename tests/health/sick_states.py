@@ -26,8 +26,8 @@ from tests.health.observers import Problem, console, texts_of, tool, wait_until_
 from tests.modules.archive.test_absent_nodes import wait_until_uploaded
 from tests.modules.migration.source_server import PASSWORD as SOURCE_PASSWORD
 from tests.modules.migration.source_server import running_source
-from tests.node.http.conftest import TOKEN
 from tests.replication.test_scrubbing import flip_in
+from tests.web.conftest import TOKEN
 
 SETTINGS: Sections = {**CALM, "http": {"enabled": True, "token": TOKEN}}
 Cause = Callable[[Path], Iterator[Node]]

@@ -6,7 +6,7 @@ import pytest
 
 from ironkv.admin.diagnosis import credential_checks
 from ironkv.admin.diagnosis.node_status import NodeStatus
-from ironkv.features.admin.host_info import fingerprint
+from ironkv.features.management.host_info import fingerprint
 from ironkv.replication.peers.identity import Identity
 from tests.node.conftest import make_cluster  # noqa: F401
 from tests.node.virtual import Cluster, Maker

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.hooks.registry import MODULES, in_order
 from ironkv.modules.json.state.document import JsonDocument
-from ironkv.modules.registry import MODULES, in_order
 from ironkv.state.rdb import payload
 from tests.node.virtual import Cluster
 from tests.test_layers import ROOT

@@ -28,7 +28,7 @@ class Omitted:
 def serve(cluster: Cluster) -> None:
     """Start, fail over and restart, and use all that lists the modules."""
     from ironkv.cli.parser import build_parser
-    from ironkv.node.http import findings, metrics, node_stats
+    from ironkv.web import findings, metrics, node_stats
 
     client = cluster.boot().elect("node1").client()
     client.send("SET a 1", "SAVE", "RPUSH b x")

@@ -2,7 +2,7 @@
 
 from tests.mutation.plant import Plant
 
-TESTS = ("tests/node/http/test_interruption.py",)
+TESTS = ("tests/web/test_interruption.py",)
 
 PLANTS = (
     Plant(
@@ -14,14 +14,14 @@ PLANTS = (
     ),
     Plant(
         "a console's command that is just beginning outlives its page",
-        "node/http/command_runner.py",
+        "web/command_runner.py",
         "            result.cancel()\n",
         "            pass\n",
         TESTS,
     ),
     Plant(
         "the console lets a removal wait for a node that is down",
-        "node/http/node_adapter.py",
+        "web/node_adapter.py",
         'if words[0] == "remove":',
         "if False:",
         TESTS,

@@ -92,7 +92,7 @@ PLANTS = (
     ),
     Plant(
         "undo point: a flush by a migration is advertised as a mistake",
-        "features/admin/flush_log.py",
+        "features/management/flush_log.py",
         " or self._is_of_migration(replacement)",
         "",
         UNDO_POINT,

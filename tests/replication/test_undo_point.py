@@ -11,8 +11,8 @@ from ironkv.admin.diagnosis.findings import Finding, Level
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.modules.migration.state.switch import SCAN_MARK
-from ironkv.node.http.findings import verdict_of
 from ironkv.storage import disk_space, kept_flush
+from ironkv.web.findings import verdict_of
 from tests.node.virtual import Cluster, Maker, VirtualNode
 
 NO_TAIL = {"trailing_log_bytes": 0, "trailing_log_entries": 0}

@@ -286,4 +286,4 @@ def test_no_task_can_hide_its_exception() -> None:
     users = {
         str(path.relative_to(package)) for path in package.rglob("*.py") if starts_task(path.read_text())
     }
-    assert users == {"system/internal_errors.py", "node/http/findings.py", "node/http/server.py"}
+    assert users == {"system/internal_errors.py", "web/findings.py", "web/server.py"}

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from ironkv.admin.local import processes
-from ironkv.features.admin import host_info
+from ironkv.features.management import host_info
 from ironkv.storage import disk_space
 from ironkv.system import cgroups, process_info
 

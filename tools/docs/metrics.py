@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from typing import Self
 
-from ironkv.node.http.metrics import Collected
+from ironkv.web.metrics import Collected
 from tools.docs.markdown import escaped, table
 
 HEAD = """\

@@ -21,7 +21,7 @@ from ironkv.admin.diagnosis import (
 from ironkv.admin.diagnosis.findings import CPU, Finding, Level, fine, trouble
 from ironkv.admin.diagnosis.health_checks import AllShards, HealthChecks
 from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
-from ironkv.modules.registry import provided
+from ironkv.hooks.registry import provided
 
 log = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from ironkv.cli.arguments import UnixMs, WithinEntry
 from ironkv.cli.failure import Refused
 from ironkv.cli.output import Report, note, utc_time
 from ironkv.errors import DamagedEntry
-from ironkv.modules.registry import provided
+from ironkv.hooks.registry import provided
 from ironkv.raft.messages import BATCH, Entry
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from ironkv.cli.offline.state_listing import StateListing
-from ironkv.modules.registry import provided
+from ironkv.hooks.registry import provided
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.commands.admin.slowlog import without_secrets
 from ironkv.state.commands.key_specs import keys_and_uses

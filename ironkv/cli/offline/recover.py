@@ -17,7 +17,7 @@ from ironkv.cli.offline import reset_time
 from ironkv.cli.offline.create import build, founders, must_be_empty
 from ironkv.cli.offline.salvage import CONSEQUENCES, SalvagedNode, open_node
 from ironkv.cli.output import as_json, line
-from ironkv.modules.registry import provided
+from ironkv.hooks.registry import provided
 from ironkv.state.keyspace.keyspace import Keyspace
 
 EPILOG = """\

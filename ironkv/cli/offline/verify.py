@@ -23,7 +23,7 @@ from ironkv.cli.offline.data_source import DataSource, open_backup
 from ironkv.cli.offline.skip import skipped_checksum
 from ironkv.cli.output import Report, as_json, counted, out, styled
 from ironkv.errors import FatalError, TooNew
-from ironkv.modules.registry import UnknownData
+from ironkv.hooks.registry import UnknownData
 from ironkv.raft.messages import BATCH
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.machine import entry_codec

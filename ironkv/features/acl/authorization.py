@@ -23,7 +23,7 @@ from ironkv.errors import CommandError, ReplyError
 from ironkv.features.acl.acl_file import read_users
 from ironkv.features.acl.stale_denials import StaleDenials
 from ironkv.features.acl.stale_logins import StaleLogins
-from ironkv.features.admin.host_info import fingerprint
+from ironkv.features.management.host_info import fingerprint
 from ironkv.features.pubsub.subscriptions import SubscriptionKind, Subscriptions
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.replication.events import Event

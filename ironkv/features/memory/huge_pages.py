@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from ironkv.features.admin.host_info import THP
+from ironkv.features.management.host_info import THP
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.storage.io_thread import IoThread
 from ironkv.system import heap

@@ -3,7 +3,7 @@
 Read DESIGN.md, then `store`, `node` and `cli`. The module adds nothing to the replicated state.
 """
 
-from ironkv.modules.module import Module
+from ironkv.hooks.module import Module
 
 MODULE = Module(
     __name__,

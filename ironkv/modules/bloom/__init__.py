@@ -1,6 +1,6 @@
 """Bloom filters and the BF.* commands of RedisBloom. Read DESIGN.md, then `state` and `commands`."""
 
-from ironkv.modules.module import Module
+from ironkv.hooks.module import Module
 
 MODULE = Module(
     __name__,

@@ -8,7 +8,7 @@ Read DESIGN.md, then `state`, `commands`, `machine` and `node`. `client` has a r
 records.
 """
 
-from ironkv.modules.module import Module
+from ironkv.hooks.module import Module
 
 MODULE = Module(
     __name__,

@@ -1,6 +1,6 @@
 """JSON documents and the JSON.* commands of RedisJSON. Read DESIGN.md, then `state` and `commands`."""
 
-from ironkv.modules.module import Module
+from ironkv.hooks.module import Module
 
 MODULE = Module(
     __name__,

@@ -5,7 +5,7 @@ The Redis server from which the cluster copies is called the *source*. Start wit
 `Upstream`.
 """
 
-from ironkv.modules.module import Module
+from ironkv.hooks.module import Module
 
 MODULE = Module(
     __name__,

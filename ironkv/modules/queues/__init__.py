@@ -6,7 +6,7 @@ is added to the log or to a stored format.
 Read DESIGN.md, then `state` and `node`.
 """
 
-from ironkv.modules.module import Module
+from ironkv.hooks.module import Module
 
 MODULE = Module(
     __name__,

@@ -4,7 +4,7 @@ Start with DESIGN.md. Then read `modules.search.state.indexes` (the definitions 
 command handlers), the rest of `state` (the query engine) and `node` (background indexing).
 """
 
-from ironkv.modules.module import Module
+from ironkv.hooks.module import Module
 
 MODULE = Module(
     __name__,

@@ -12,7 +12,7 @@ from importlib.resources import files
 from typing import Any, Final
 
 from ironkv.errors import CommandError, CommandSyntaxError
-from ironkv.modules.registry import MODULES
+from ironkv.hooks.registry import MODULES
 from ironkv.resp.replies import Members, Reply
 from ironkv.state.commands.containers import help_of
 from ironkv.state.commands.key_specs import key_specs, keys_and_uses, statuses

@@ -1,4 +1,4 @@
-"""ECHO, the only connection command that needs no connection. `features.admin` has the others."""
+"""ECHO, the only connection command that needs no connection. `features.management` has the others."""
 
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.table import Args, Route, command

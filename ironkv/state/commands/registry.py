@@ -6,7 +6,7 @@ entry.
 
 from typing import Final
 
-from ironkv.modules.registry import provided
+from ironkv.hooks.registry import provided
 from ironkv.state.commands import (  # noqa: F401
     blocking,
     command_info,

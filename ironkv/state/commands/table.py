@@ -29,7 +29,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from ironkv.errors import OUT_OF_MEMORY, CommandError, FatalError, NotAvailable
-from ironkv.modules.registry import MODULES, UnknownData
+from ironkv.hooks.registry import MODULES, UnknownData
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import Reply
 from ironkv.state import slots

@@ -19,7 +19,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, cast
 
 from ironkv.errors import LOCAL_FAILURES, CommandError, FatalError, FatalInternalError
-from ironkv.modules.registry import provided
+from ironkv.hooks.registry import provided
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.bulk import BULK_MIN, BulkHandler, split_into_bulks
 from ironkv.state.commands.scripting.effects import EffectsFailed

@@ -6,7 +6,7 @@ Which types may be decoded depends on the cluster's *feature level*: a version n
 all nodes are upgraded and know the new types.
 """
 
-from ironkv.modules.registry import UnknownData, omitted
+from ironkv.hooks.registry import UnknownData, omitted
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.modules import ModuleId
 from ironkv.state.rdb.formats.numbers import MODULE_1, MODULE_2, VERSION

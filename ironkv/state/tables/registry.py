@@ -16,7 +16,7 @@ from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
-from ironkv.modules.registry import UnknownData, provided
+from ironkv.hooks.registry import UnknownData, provided
 from ironkv.state.tables.encoding_limits import EncodingLimitsTable
 from ironkv.state.tables.feature_level import FeatureLevelTable
 from ironkv.state.tables.keyspace_events import KeyspaceEventsTable

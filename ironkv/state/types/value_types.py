@@ -8,7 +8,7 @@ other lookup tables in this file are derived from those two lists.
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from ironkv.modules.registry import provided
+from ironkv.hooks.registry import provided
 from ironkv.resp.keyspace_events import GENERIC_EVENTS
 from ironkv.state.types.definitions.hash_type import EXPIRING, HashType
 from ironkv.state.types.definitions.list_type import ListType

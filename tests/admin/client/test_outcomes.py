@@ -15,7 +15,7 @@ from ironkv.request_rules import retry_limit
 from tests.test_layers import PACKAGE, modules, tree_of
 
 CODE = re.compile(r"-?(NOTLEADER|MOVED|READONLY|CLUSTERDOWN|TRYAGAIN|LOADING|BUSY|UNKNOWN) ?")
-MAY_LIST_CODES = ("admin/client/outcomes.py", "proxy/", "resp/proxy_notices.py", "node/http/metrics.py")
+MAY_LIST_CODES = ("admin/client/outcomes.py", "proxy/", "resp/proxy_notices.py", "web/metrics.py")
 """The proxy has a session, and so its own rules for retries. Nodes share them in `proxy_notices`.
 
 The list of the metrics decides no retry, but which codes may be a label.

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from ironkv.__main__ import GC_THRESHOLDS
-from ironkv.features.admin.rdb_transfer import RdbTransfer
+from ironkv.features.management.rdb_transfer import RdbTransfer
 from ironkv.features.memory import cycles
 from ironkv.features.memory.huge_pages import move_to_huge_pages
 from ironkv.storage.page_cache import drop_cached_pages

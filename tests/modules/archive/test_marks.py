@@ -12,10 +12,10 @@ from ironkv.config.settings import Settings
 from ironkv.modules.archive import checks as archive_checks
 from ironkv.modules.archive.node import marks as archive_marks
 from ironkv.modules.archive.store.objects import unpack_entries
-from ironkv.node.http import metrics
-from ironkv.node.http.node_stats import collect_stats
 from ironkv.storage.origins import Ancestry, Origin, write_origins
 from ironkv.storage.snapshots.store import Manifest
+from ironkv.web import metrics
+from ironkv.web.node_stats import collect_stats
 from tests.node.virtual import Cluster, Maker, VirtualNode, clusters
 
 NO_TAIL = {"trailing_log_entries": 0, "trailing_log_bytes": 0}

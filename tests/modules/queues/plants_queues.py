@@ -42,7 +42,7 @@ PLANTS = (
     ),
     Plant(
         "queues: any password shows the names in the metrics",
-        "node/http/metrics_login.py",
+        "web/metrics_login.py",
         "if account is None or not node.features.authorizer.accepts(user, password):",
         "if False:",
         ("tests/modules/queues/test_tools.py",),

@@ -9,7 +9,7 @@ import pytest
 from ironkv.cli.__main__ import main
 from ironkv.cli.production.node_file import USERS
 from ironkv.testing import Cluster, wait_for
-from tests.node.http.conftest import get
+from tests.web.conftest import get
 
 pytestmark = pytest.mark.system
 

@@ -21,13 +21,13 @@ from ironkv.config.settings import MemberSettings, Settings
 from ironkv.errors import FatalError
 from ironkv.modules.archive.store.source import NodeError, Source
 from ironkv.modules.shards.node.shard_links import ShardLinks
-from ironkv.node.http.peer_client import PeerClient
 from ironkv.node.join import join
 from ironkv.proxy.cluster.link import LinkOwner, NodeAddress, NodeLink
 from ironkv.proxy.program.process import _SocketNetwork
 from ironkv.replication.peers import wire
 from ironkv.system import tls
 from ironkv.testing import Server, free_ports
+from ironkv.web.peer_client import PeerClient
 from tests.modules.shards.node.test_shard_links import Inbox
 from tests.replication.peers.test_links import End, until
 from tests.server.test_tls import Authority

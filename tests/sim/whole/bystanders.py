@@ -12,9 +12,9 @@ from functools import cache
 from typing import TYPE_CHECKING, Final
 
 from ironkv.features.health.exchange import GatheredFacts
-from ironkv.node.http.findings import verdict_of
 from ironkv.state.commands.table import command_named
 from ironkv.storage.snapshots.store import KEY
+from ironkv.web.findings import verdict_of
 from tests.sim.checks import must
 from tests.sim.whole.callers import Caller, Wire, encode
 

@@ -16,7 +16,6 @@ from ironkv.cli.offline import key_listing
 from ironkv.errors import CommandError
 from ironkv.modules.migration.cli import export_rdb, import_target
 from ironkv.modules.shards.machine import parts, pieces
-from ironkv.node.http import key_browser, replies
 from ironkv.resp.replies import OK, Status
 from ironkv.state.commands.table import CATEGORIES, find
 from ironkv.state.keyspace import slot_codec
@@ -32,6 +31,7 @@ from ironkv.state.tables import feature_level
 from ironkv.state.types.definitions.string_type import StringType
 from ironkv.state.types.definitions.value_type import ConsoleForm, Paging, RdbDecoder, ValueType
 from ironkv.state.types.value_types import STRING, TYPES_BY_RDB_ID, VALUE_TYPES, type_of
+from ironkv.web import key_browser, replies
 from tests.state.commands.local import Local
 from tests.state.rdb.test_hostile import sealed
 

@@ -5,7 +5,7 @@ from typing import Final
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from ironkv.node.http.metric_families import Stats, gauge
+from ironkv.web.metric_families import Stats, gauge
 
 LABELS: Final = ("db", "kind", "queue")
 FIGURES: Final = (

@@ -10,10 +10,10 @@ from msgspec import Meta, Struct
 
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.modules.search.state.indexes import INDEXED_DATABASE
-from ironkv.node.http.data_routes import DataRoute
-from ironkv.node.http.json_api import DatabaseIndex
-from ironkv.node.http.key_browser import NAME_MAX, RunCommand
-from ironkv.node.http.replies import Decoded
+from ironkv.web.data_routes import DataRoute
+from ironkv.web.json_api import DatabaseIndex
+from ironkv.web.key_browser import NAME_MAX, RunCommand
+from ironkv.web.replies import Decoded
 
 PAGE_DOCUMENTS: Final = 10
 SHOWN_FIELDS: Final = 20

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from prometheus_client.core import Metric
 
-from ironkv.node.http.metric_families import Stats, counter, gauge
+from ironkv.web.metric_families import Stats, counter, gauge
 
 
 def metrics(stats: Stats) -> Iterator[Metric]:

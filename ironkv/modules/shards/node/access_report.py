@@ -5,7 +5,7 @@ would expose them. The report contains no secrets, only hashes of them.
 """
 
 from ironkv.config.access import access_settings
-from ironkv.features.admin.host_info import fingerprint
+from ironkv.features.management.host_info import fingerprint
 from ironkv.resp.replies import Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from ironkv.node.http.metric_families import Stats, gauge, labelled
+from ironkv.web.metric_families import Stats, gauge, labelled
 
 
 def metrics(stats: Stats) -> Iterator[Metric]:

@@ -44,8 +44,8 @@ from ironkv.state.tables.table import Table
 
 if TYPE_CHECKING:
     from ironkv.features.acl.stale_logins import StaleLogins
-    from ironkv.features.admin.config import ConfigCommands
     from ironkv.features.blocking.blocking import Blocking
+    from ironkv.features.management.config import ConfigCommands
     from ironkv.features.pubsub.pubsub import PubSub
     from ironkv.features.tracking.tracking import Tracking
     from ironkv.features.transactions.transactions import Transactions

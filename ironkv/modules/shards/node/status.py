@@ -5,8 +5,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from ironkv.errors import CommandError
-from ironkv.features.admin.host_info import machine_id
 from ironkv.features.cluster.peers import Peer, ShardView, node_id, own_view
+from ironkv.features.management.host_info import machine_id
 from ironkv.message_pack import pack_fast
 from ironkv.modules.shards.commands.shards import NOT_SHARDED
 from ironkv.modules.shards.node.messages import Heartbeat, MemberReport, MoveProgress

@@ -1,4 +1,4 @@
 """Commands for administration and monitoring.
 
-These are the commands that need no node; `features.admin` has the others. Read them in any order.
+These are the commands that need no node; `features.management` has the others. Read them in any order.
 """

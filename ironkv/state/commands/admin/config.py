@@ -1,4 +1,4 @@
-"""The arguments of CONFIG GET and CONFIG SET. `features.admin.config` runs these commands."""
+"""The arguments of CONFIG GET and CONFIG SET. `features.management.config` runs these commands."""
 
 from typing import TYPE_CHECKING
 

@@ -6,7 +6,7 @@ INFO before they use its commands.
 
 from typing import Final
 
-from ironkv.modules.registry import MODULES
+from ironkv.hooks.registry import MODULES
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.containers import container
 from ironkv.state.commands.table import Args, Route, command

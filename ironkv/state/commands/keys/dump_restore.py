@@ -5,7 +5,7 @@ from typing import Final
 from msgspec import Struct
 
 from ironkv.errors import CommandError, CommandSyntaxError, LimitExceeded
-from ironkv.modules.registry import UnknownData
+from ironkv.hooks.registry import UnknownData
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands import fills
 from ironkv.state.commands.arguments import INT64_MAX, Expiry, integer

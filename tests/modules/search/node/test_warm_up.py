@@ -4,10 +4,10 @@ import pytest
 
 from ironkv.features.health import warm_up
 from ironkv.modules.search.node import indexing
-from ironkv.node.http import health
-from ironkv.node.http.node_stats import collect_stats
 from ironkv.replication.leadership import automatic_transfer
 from ironkv.system.progress import CATCHING_UP
+from ironkv.web import health
+from ironkv.web.node_stats import collect_stats
 from tests.features.test_health import errors
 from tests.modules.search.node.requests import CREATE, fill, info
 from tests.modules.search.node.test_broken_indexes import POISON, plant

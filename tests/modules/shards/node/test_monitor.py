@@ -4,7 +4,7 @@ import pytest
 
 from ironkv.admin.client.connection import info
 from ironkv.modules.shards.node.messages import Heartbeat, PartAck
-from ironkv.node.http.key_survey import KeySurvey
+from ironkv.web.key_survey import KeySurvey
 from tests.modules.shards.node.virtual import Shard, Shards
 
 

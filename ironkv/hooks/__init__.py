@@ -1,0 +1,1 @@
+"""Hooks for the optional modules: `module` declares them, and `registry` loads them."""
