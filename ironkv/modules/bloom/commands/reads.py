@@ -8,7 +8,7 @@ from ironkv.modules.bloom.state.bloom_filter import BloomFilter
 from ironkv.resp.replies import ByProtocol, Reply, Status
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.costs.model import ELEMENT_BYTES
-from ironkv.state.commands.table import ONE_KEY, Args, F, Route, command, find, size_hint_of
+from ironkv.state.commands.table import ONE_KEY, Args, Handler, Route, command, find, size_hint_of
 from ironkv.state.keyspace.keyspace import Database
 
 NOT_FOUND: Final = "ERR not found"
@@ -27,7 +27,7 @@ _REDIS_LAYER_BYTES: Final = 64
 """Bytes that RedisBloom adds to the bits in the size that it reports: for a filter, and for each layer."""
 
 
-def _read(name: str, arity: int, flags: str = "") -> Callable[[F], F]:
+def _read[F: Handler](name: str, arity: int, flags: str = "") -> Callable[[F], F]:
     """Declare a read command."""
     return command(name, arity, Route.READ, f"readonly fast @read @bloom {flags}", keys=ONE_KEY)
 

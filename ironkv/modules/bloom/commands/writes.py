@@ -16,13 +16,13 @@ from ironkv.modules.bloom.state.layout import Layout
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.costs.model import FREE, Cost
-from ironkv.state.commands.table import ONE_KEY, Args, Check, F, Route, allocation_of, command
+from ironkv.state.commands.table import ONE_KEY, Args, Check, Handler, Route, allocation_of, command
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.tables.feature_level import BLOOM_FILTERS
 
 
-def _write(
+def _write[F: Handler](
     name: str, arity: int, check: Check | None = None, *, flags: str = "", key_flags: str = "RW insert"
 ) -> Callable[[F], F]:
     """Declare a write command."""

@@ -18,7 +18,7 @@ from ironkv.modules.json.state.paths import DocumentReader, JsonPath
 from ironkv.modules.json.state.size_limit import check_growth
 from ironkv.modules.json.state.text import canonical, check_depth, check_syntax
 from ironkv.resp.replies import Reply
-from ironkv.state.commands.table import ONE_KEY, Args, Check, F, Route, command
+from ironkv.state.commands.table import ONE_KEY, Args, Check, Handler, Route, command
 from ironkv.state.keyspace.keyspace import Database
 
 CHECKED_BYTES_MAX: Final = 128 << 10
@@ -50,12 +50,12 @@ def wrong_kind(expected: str) -> CommandError:
 # -- declaring commands
 
 
-def json_read(name: str, arity: int) -> Callable[[F], F]:
+def json_read[F: Handler](name: str, arity: int) -> Callable[[F], F]:
     """Declare a read command whose first argument is its key."""
     return command(name, arity, Route.READ, "readonly @read @json", keys=ONE_KEY)
 
 
-def json_write(
+def json_write[F: Handler](
     name: str, arity: int, check: Check, flags: str = "", *, keys: tuple[int, int, int] = ONE_KEY
 ) -> Callable[[F], F]:
     """Return a decorator that registers a JSON write command. `check` validates the arguments in advance.
