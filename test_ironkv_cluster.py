@@ -47,7 +47,7 @@ from ironkv.admin.local.nodes import FOLLOWER, LEADER, Node  # noqa: E402
 from ironkv.cli.local import smoke_test, status  # noqa: E402 - available only inside .venv
 from ironkv.cli.local.directory import VARIABLE, ClusterDirectory  # noqa: E402
 from ironkv.testing import Cluster, NodeSet, wait_for  # noqa: E402
-from tests.write_load import WriteLoad  # noqa: E402
+from tests.support.write_load import WriteLoad  # noqa: E402
 
 CONNECTIONS = 1_000
 

@@ -16,7 +16,7 @@ from bench.driver import Driver, chunk_of
 from bench.workloads import LOGIN
 from ironkv.admin.client.connection import Client
 from ironkv.testing import Cluster, Node, free_ports
-from tests.proxy_process import started_proxy
+from tests.support.proxy_process import started_proxy
 
 DIRECT: Final = "directly to the leader"
 PLAIN: Final = "through the proxy"

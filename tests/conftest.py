@@ -31,6 +31,7 @@ gc.set_threshold(50_000, 20, 20)
 
 fork_server.install()
 tiers.install()
+pytest.register_assert_rewrite("tests.support")
 
 pytest_plugins = ["tests.recording", "tests.state.commands.oracle"]
 

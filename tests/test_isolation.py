@@ -9,7 +9,7 @@ import pytest
 
 from ironkv.system import clock
 from tests import process_state
-from tests.test_layers import PACKAGE, kind_of, modules, name_of, top_of, tree_of
+from tests.support.package_source import PACKAGE, kind_of, modules, name_of, top_of, tree_of
 
 pytestmark = pytest.mark.lint
 

@@ -13,15 +13,8 @@ from ironkv.features.acl.acl_file import read_users
 from ironkv.features.management.config_rewrite import rewrite
 from ironkv.system import units
 from ironkv.system.user_input import as_utf8
+from tests.support.saved_settings import SECRET, saved_forms
 
-ENCODINGS = {
-    "utf-8 with a mark": lambda text: codecs.BOM_UTF8 + text.encode(),
-    "PowerShell": lambda text: codecs.BOM_UTF16_LE + text.replace("\n", "\r\n").encode("utf-16-le"),
-    "big-endian": lambda text: codecs.BOM_UTF16_BE + text.encode("utf-16-be"),
-    "utf-16 without a mark": lambda text: text.encode("utf-16-le"),
-}
-saved_forms = pytest.mark.parametrize("saved", ENCODINGS.values(), ids=ENCODINGS)
-SECRET = "0123456789abcdef"
 PATHS = [key for key in keys(Settings) if key.endswith(("file", "_dir", "unixsocket"))]
 
 

@@ -11,7 +11,7 @@ from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine import entry_codec
-from tests.versions import new_machine
+from tests.support.versions import new_machine
 
 SET = [b"SET", b"a", b"x"]
 

@@ -117,7 +117,7 @@ def kept_inside(item: pytest.Item) -> Iterator[None]:
         yield
     if offences and is_guarded(item):
         pytest.fail(
-            f"this logic test {' and '.join(offences)}. Use virtual time (tests/node/virtual.py), "
+            f"this logic test {' and '.join(offences)}. Use virtual time (tests/support/virtual_cluster.py), "
             "or give the test the mark `system` or `speed` (tests/tiers.py)",
             pytrace=False,
         )

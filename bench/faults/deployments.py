@@ -19,7 +19,7 @@ from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.admin.client.founding import found
 from ironkv.testing import surroundings, wait_for
 from tests.chaos.network import Network
-from tests.proxy_process import running_proxy
+from tests.support.proxy_process import running_proxy
 
 HOSTS: Final = 3
 PORT: Final = 6379

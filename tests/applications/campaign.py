@@ -12,10 +12,10 @@ from random import Random
 from typing import Final
 
 from ironkv.testing import Cluster, NeverHappened, wait_for
-from tests import leader_loss
 from tests.applications.catalog import Application
 from tests.applications.running import Running
-from tests.proxy_process import running_proxy
+from tests.support import leader_loss
+from tests.support.proxy_process import running_proxy
 
 PATIENCE_S: Final = 60.0
 

@@ -21,13 +21,14 @@ from ironkv.modules.shards import client as shards
 from ironkv.state.slot_ranges import format_slots, slots_in
 from ironkv.state.slots import SLOTS
 from ironkv.testing import Cluster, Node, Sections, wait_for
-from tests import fork_server, leader_loss
+from tests import fork_server
 from tests.applications import campaign, catalog
 from tests.applications.plain_clients import PlainClients, RoundTrip
 from tests.applications.running import Running
 from tests.modules.archive.helpers import ironkv
 from tests.programs import NODE
-from tests.proxy_process import running_proxy
+from tests.support import leader_loss
+from tests.support.proxy_process import running_proxy
 
 FIRST: Final = "shard1"
 FURTHER: Final = ("shard2", "shard3")

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from ironkv.testing import Cluster, surroundings, wait_for
-from tests import leader_loss
 from tests.applications.catalog import OWN, PROGRAMS, ROOT
 from tests.programs import Program
+from tests.support import leader_loss
 
 PAGE: Final = ROOT / "docs" / "clients.md"
 MICROMAMBA: Final = Program("micromamba", "https://mamba.readthedocs.io")

@@ -4,7 +4,6 @@ import pytest
 
 from tests.applications import report
 from tests.applications.faults import FAULTS
-from tests.applications.load import Counts
 from tests.applications.trial import Outcome, Plan
 from tests.applications.verdict import (
     BYSTANDER,
@@ -16,11 +15,7 @@ from tests.applications.verdict import (
     problems_with_guide,
 )
 from tests.applications.workloads import WORKLOADS
-
-UNHARMED = Counts(
-    accepted=100, lost=0, repeated=0, reserved=0, exits=0, hanging=0, errors=7, pause_s=50.0, in_flight=4,
-    was_reached=True,
-)  # fmt: skip
+from tests.support.verdicts import UNHARMED
 
 
 @pytest.mark.parametrize("harm", HARMS)

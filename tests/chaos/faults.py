@@ -9,8 +9,8 @@ from typing import Final
 
 from ironkv.admin.client.connection import ErrorReply, InvalidReply, maps
 from ironkv.testing import NeverHappened, wait_for
-from tests import leader_loss
 from tests.chaos.hosts import FIRST, TIMEOUT_MS, Host, Hosts
+from tests.support import leader_loss
 
 Undo = Callable[[], None]
 LEASE_S: Final = TIMEOUT_MS / 1000

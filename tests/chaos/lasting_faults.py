@@ -48,7 +48,7 @@ from tests.chaos.name_servers import ADDRESSES
 from tests.chaos.network import Network, needed
 from tests.programs import HAPROXY
 from tests.sim.checks import Violation, must
-from tests.system.test_certificates import for_servers_only
+from tests.support.certificates import for_servers_only
 
 FOUND_S: Final = 3.0
 """Seconds within which a node that listens at a new IP address must be found."""

@@ -35,7 +35,7 @@ from tests.chaos.name_servers import ADDRESSES, NameServers, resolv_conf
 from tests.chaos.network import Network, needed
 from tests.programs import SETPRIV, UNSHARE
 from tests.sim.checks import Violation
-from tests.small_disk import small_disk
+from tests.support.small_disk import small_disk
 
 HOSTS: Final = FIRST + 2
 """Number of hosts: the nodes, the proxy of all runs, and a second proxy for the faults of a proxy."""

@@ -32,13 +32,13 @@ from ironkv.admin.client.connection import ErrorReply, encode
 from ironkv.request_rules.retry_limit import NOT_REPEATED
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.testing import wait_for
-from tests import leader_loss
 from tests.chaos import clients
 from tests.chaos.hosts import FIRST, Host, Hosts, build_weather
 from tests.chaos.network import Network, NotAllowed
-from tests.proxy_process import running_proxy
 from tests.sim.checks import Violation, must
 from tests.sim.whole.history import Op
+from tests.support import leader_loss
+from tests.support.proxy_process import running_proxy
 
 ROUND: Final = 10
 """Number of faults for which the same node is spared."""

@@ -13,7 +13,7 @@ from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.storage.directory import DataDirectory
 from ironkv.storage.journal import Journal
-from tests.storage.snapshots.test_snapshots import Disk
+from tests.support.snapshot_disk import Disk
 
 STAMP_MS = 1_800_000_000_000
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from ironkv.testing import Cluster
 from tests.cluster.conftest import CALM
-from tests.server.test_tls import Authority
+from tests.support.certificates import Authority
 
 PASSWORD: Final = "the-password-of-the-operator"
 

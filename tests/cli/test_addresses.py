@@ -10,7 +10,7 @@ import pytest
 
 from ironkv.cli.__main__ import main
 from ironkv.cli.parser import parse
-from tests.cli.ports import port_for_a_cluster
+from tests.support.ports import port_for_a_cluster
 
 
 @pytest.mark.parametrize("address", ["db:7000", "redis://db:7000/0"])

@@ -24,10 +24,10 @@ from ironkv.cli.online.connection_options import access_from
 from ironkv.cli.parser import build_parser, parse, subparsers
 from ironkv.testing import Cluster, free_ports, wait_for
 from ironkv.version import PACKAGE
-from tests.cli.ports import port_for_a_cluster
 from tests.cli.secure_cluster import PASSWORD, secure_cluster
 from tests.programs import ANY_REDIS
-from tests.proxy_process import running_proxy
+from tests.support.ports import port_for_a_cluster
+from tests.support.proxy_process import running_proxy
 
 EXAMPLES = {
     r"archive (forget|list) \{\}": r"archive \1 file:///nowhere",

@@ -15,7 +15,7 @@ from ironkv.cli.offline.create import write_snapshot
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.testing import Cluster, Server
 from tests.cli.conftest import Builder
-from tests.cli.test_skip import POISON, append, held
+from tests.support.offline_tools import POISON, append, held
 
 pytestmark = pytest.mark.system
 

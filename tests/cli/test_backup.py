@@ -18,7 +18,7 @@ from ironkv.modules.archive.store.objects import stamp_of
 from ironkv.storage.snapshots.store import Manifest
 from ironkv.testing import Cluster, Node, wait_for
 from tests.modules.archive.helpers import ironkv
-from tests.write_load import WriteLoad
+from tests.support.write_load import WriteLoad
 
 pytestmark = pytest.mark.system
 

@@ -25,8 +25,8 @@ from ironkv.cli.failure import user_name
 from ironkv.cli.parser import build_parser, subparsers
 from ironkv.state.rdb import file
 from tests.cli.conftest import Builder
-from tests.cluster.test_outside_files import launch
 from tests.profiles import in_turn
+from tests.support.real_nodes import launch
 
 Run = Callable[..., tuple[int, str]]
 

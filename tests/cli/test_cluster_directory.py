@@ -10,7 +10,7 @@ from ironkv.cli.local.directory import VARIABLE, ClusterDirectory, share_secret
 from ironkv.config.access import access_settings
 from ironkv.config.sources import load
 from ironkv.storage.origins import Origin, write_origins
-from tests.cli.ports import port_for_a_cluster, ports_from
+from tests.support.ports import port_for_a_cluster, ports_from
 
 pytestmark = pytest.mark.system
 

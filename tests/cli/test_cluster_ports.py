@@ -15,7 +15,7 @@ from ironkv.cli.local import lifecycle, ports
 from ironkv.cli.local.directory import DEFAULT, ClusterDirectory
 from ironkv.cli.local.ports import PROXY_ABOVE, choose_ports
 from ironkv.cli.online.connection_options import DEFAULTS
-from tests.cli.ports import port_for_a_cluster
+from tests.support.ports import port_for_a_cluster
 
 REDIS = [6379]
 ANOTHER_CLUSTER = [6379, 6380, *range(7000, 7006)]

@@ -23,7 +23,7 @@ from ironkv.storage.directory import DataDirectory
 from ironkv.storage.journal import Journal
 from tests.cli.conftest import Builder, fill
 from tests.profiles import chosen
-from tests.small_disk import small_disk
+from tests.support.small_disk import small_disk
 
 
 def state(path: Path) -> tuple[int, bytes]:

@@ -7,7 +7,7 @@ import pytest
 from ironkv.admin.diagnosis.findings import Level
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.admin.diagnosis.version_checks import PREVIOUS_VERSION
-from tests.cli.test_doctor import cluster, wrong
+from tests.support.doctor import cluster, wrong
 
 REPORT = (
     "id=1,name=web:6379,version={},clients=2,maxclients=9,uptime=60,leaderless=0,stopping=0,abandoning=0,"

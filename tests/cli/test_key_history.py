@@ -9,7 +9,7 @@ from ironkv.cli.__main__ import main
 from ironkv.cli.output import utc_time
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
 from tests.cli.conftest import STAMP_MS, Builder, fill
-from tests.cli.test_undo import script, transaction
+from tests.support.offline_tools import script, transaction
 
 pytestmark = pytest.mark.system
 

@@ -8,7 +8,7 @@ import pytest
 
 from ironkv.cli.__main__ import main
 from ironkv.cli.local import lifecycle
-from tests.cli.ports import port_for_a_cluster
+from tests.support.ports import port_for_a_cluster
 
 pytestmark = [
     pytest.mark.system,

@@ -11,7 +11,7 @@ from ironkv.cli.offline import create
 from ironkv.testing import Server
 from tests.cli.conftest import Builder, fill
 from tests.programs import MOUNT
-from tests.small_disk import small_disk
+from tests.support.small_disk import small_disk
 
 
 @pytest.fixture

@@ -20,12 +20,12 @@ from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import LEVEL
 from tests.cli.conftest import Builder, fill
-from tests.cli.test_verify import damage
 from tests.profiles import scaled
-from tests.purging import limit_purges
 from tests.rows.data import ALL_KEYS, NOW_MS, SMALL, Data, writes
 from tests.rows.requests import Requests
-from tests.versions import new_machine
+from tests.support.offline_tools import damage
+from tests.support.purging import limit_purges
+from tests.support.versions import new_machine
 
 RAISE_LEVEL: list[Any] = [b"EFFECTS", [[b"FEATURE-LEVEL", LEVEL]]]
 

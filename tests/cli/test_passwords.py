@@ -15,10 +15,10 @@ from ironkv.features.acl.acl_file import read_users
 from ironkv.state.commands.acl.users import Accounts
 from ironkv.state.keyspace.keyspace import Keyspace
 from tests.modules.archive.helpers import ironkv
-from tests.modules.shards.cli.test_shard_directories import Log, backup_of
 from tests.node.conftest import make_cluster
-from tests.node.virtual import Maker
 from tests.stability.opening import boot, restore
+from tests.support.shard_directories import Log, backup_of
+from tests.support.virtual_cluster import Maker
 
 __all__ = ["make_cluster"]
 

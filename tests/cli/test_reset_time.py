@@ -9,8 +9,8 @@ from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.system import clock
 from tests.cli.conftest import STAMP_MS, Builder, fill
 from tests.modules.archive.helpers import Ran, ironkv
-from tests.modules.shards.cli.test_shard_directories import Log, backup_of
 from tests.state.commands.local import Local
+from tests.support.shard_directories import Log, backup_of
 
 pytestmark = pytest.mark.system
 

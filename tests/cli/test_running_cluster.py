@@ -15,7 +15,7 @@ import pytest
 from ironkv.cli.__main__ import main
 from ironkv.testing import Cluster, Node, free_ports, wait_for
 from tests.cluster.conftest import CALM
-from tests.server.test_tls import Authority
+from tests.support.certificates import Authority
 
 pytestmark = pytest.mark.system
 

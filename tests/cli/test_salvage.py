@@ -7,15 +7,12 @@ import os
 import random
 import shutil
 from collections import Counter
-from typing import Any
 
 import pytest
 
 from ironkv.cli.__main__ import main
-from ironkv.cli.offline import key_listing
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.state.keyspace import slot_codec
-from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.slot_ranges import parse_ranges, slots_in
 from ironkv.state.slots import slot_of
 from ironkv.storage import codec
@@ -23,19 +20,15 @@ from ironkv.storage.lmdb_pages import GAP, read_table
 from ironkv.storage.snapshots import chunks
 from ironkv.storage.snapshots.store import EXTRAS, KEY
 from tests.node.conftest import make_cluster as make_cluster
-from tests.node.virtual import Cluster, Maker
 from tests.profiles import scaled
-from tests.replication.test_damaged_files import files_of
-from tests.replication.test_scrubbing import NO_TAIL, TERM_AT, flip, flip_in, records_of, save, saved
+from tests.support.disk_faults import NO_TAIL, TERM_AT, files_of, flip, flip_in, records_of, save, saved
+from tests.support.offline_tools import values_of
+from tests.support.virtual_cluster import Cluster, Maker
 
 pytestmark = pytest.mark.system
 Captured = pytest.CaptureFixture[str]
 FLIPS = scaled(100, in_ci=4)
 """Number of random bits that are flipped in each of the larger files, one at a time."""
-
-
-def values_of(keyspace: Keyspace) -> dict[bytes, Any]:
-    return {key.name: key_listing.plain(key.value) for key in key_listing.keys(keyspace)}
 
 
 def pages_of(data: bytes) -> list[bytes]:

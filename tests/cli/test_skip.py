@@ -7,11 +7,10 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-import msgpack
 import pytest
 
 from ironkv.cli.__main__ import main
-from ironkv.cli.offline import key_listing, skip
+from ironkv.cli.offline import skip
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
@@ -24,18 +23,9 @@ from ironkv.storage.codec import checksum_of
 from ironkv.storage.skips import FILE
 from ironkv.testing import Cluster, Server, wait_for
 from tests.cli.conftest import STAMP_MS, Builder
+from tests.support.offline_tools import POISON, append, arguments, held
 
 pytestmark = pytest.mark.system
-
-POISON = msgpack.packb((1, STAMP_MS, [[b"BROKEN", b"by", b"a bug"]]))
-"""Batch with a command that does not exist, at a feature level that this version supports."""
-
-
-def append(builder: Builder, data: bytes) -> Entry:
-    builder.index += 1
-    entry = Entry(builder.index, 1, EntryKind.BATCH, data)
-    builder.journal.write(Persist(WriteId(1, 1, entry.index), 1, "n1", entry.index - 1, (entry,)))
-    return entry
 
 
 @pytest.fixture
@@ -44,17 +34,6 @@ def builder(tmp_path: Path) -> Builder:
     for number in range(5):
         made.write(f"SET key{number} value")
     return made
-
-
-def arguments(path: Path, entry: Entry) -> list[str]:
-    return [
-        str(path), "--index", str(entry.index), "--term", str(entry.term), "--checksum", checksum_of(entry)
-    ]  # fmt: skip
-
-
-def held(path: Path) -> dict[bytes, object]:
-    with OfflineNode(path) as node:
-        return {key.name: key.value for key in key_listing.keys(node.state(node.last).keyspace)}
 
 
 def test_failing_entry_is_shown_and_skipped(builder: Builder, capsys: pytest.CaptureFixture[str]) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from ironkv.cli.__main__ import main
 from tests.cli.conftest import STAMP_MS, Builder
-from tests.cli.test_skip import append, arguments
+from tests.support.offline_tools import append, arguments
 
 pytestmark = pytest.mark.system
 

@@ -24,7 +24,7 @@ from ironkv.modules.migration.cli.migrate import source_login
 from ironkv.system import tls
 from ironkv.testing import Server
 from tests.cli.conftest import fill
-from tests.test_saved_settings import SECRET, saved_forms
+from tests.support.saved_settings import SECRET, saved_forms
 
 pytestmark = pytest.mark.system
 

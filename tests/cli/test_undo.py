@@ -9,25 +9,13 @@ import pytest
 
 from ironkv.cli.__main__ import main
 from ironkv.cli.arguments import UnixMs, index_or_time, log_point
-from ironkv.state.commands.scripting.effects import EFFECTS
 from ironkv.state.rdb import file
 from tests.cli.conftest import Builder, fill
+from tests.support.offline_tools import script, transaction
 
 pytestmark = pytest.mark.system
 
 Capture = pytest.CaptureFixture[str]
-
-
-def split(*commands: str) -> list[Any]:
-    return [command.encode().split() for command in commands]
-
-
-def transaction(*commands: str) -> list[Any]:
-    return [b"EXEC", 0, [0, *split(*commands)]]
-
-
-def script(*commands: str) -> list[Any]:
-    return [EFFECTS, [0, *split(*commands)]]
 
 
 def export(capsys: Capture, path: Path, *places: str) -> tuple[dict[bytes, object], dict[str, Any]]:

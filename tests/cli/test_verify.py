@@ -12,19 +12,9 @@ from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
 from ironkv.storage import codec
 from ironkv.storage.snapshots.store import SnapshotStore
 from tests.cli.conftest import Builder, fill
+from tests.support.offline_tools import damage
 
 pytestmark = pytest.mark.system
-
-
-def damage(path: Path, table: bytes, place: int, flip: int) -> None:
-    """Flip a bit of the record at position `place` of a table."""
-    with lmdb.open(str(path), map_size=64 << 20, max_dbs=2) as env:
-        db = env.open_db(table)
-        with env.begin(write=True, db=db) as txn:
-            key, value = list(txn.cursor())[place]
-            spoiled = bytearray(value)
-            spoiled[flip] ^= 1
-            txn.put(key, bytes(spoiled))
 
 
 @pytest.mark.smoke

@@ -22,8 +22,8 @@ from redis.retry import Retry
 from redis.sentinel import Sentinel
 
 from ironkv.testing import Cluster, wait_for
-from tests import leader_loss
 from tests.clients.conftest import programs
+from tests.support import leader_loss
 
 ENOUGH: Final = 20
 LIBRARIES: Final = ("ioredis", "node-redis")

@@ -18,10 +18,9 @@ from tests.clients.crew import run
 from tests.clients.failover import LIBRARIES, NodeWriter, PythonWriter
 from tests.profiles import in_turn
 from tests.programs import ANY_REDIS, NODE
+from tests.support.real_nodes import CALM
 
 pytestmark = pytest.mark.system
-
-CALM = {"raft": {"election_timeout_ms": 1_000}}
 
 
 def _kill_the_leader(cluster: Cluster, start: Callable[[], list[Any]]) -> None:

@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from ironkv.testing import Cluster, Node, wait_for
-from tests.clients.test_finding_the_leader import CALM
+from tests.support.real_nodes import CALM
 
 pytestmark = pytest.mark.system
 

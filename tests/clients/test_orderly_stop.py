@@ -17,10 +17,10 @@ import redis
 from ironkv.admin.local.cluster import TIMEOUT
 from ironkv.admin.local.proxy import accepts_connections
 from ironkv.testing import Cluster, Node, ShardedCluster, free_ports, surroundings, wait_for
-from tests import leader_loss
 from tests.clients.conftest import programs
 from tests.cluster.conftest import CALM
 from tests.programs import NODE
+from tests.support import leader_loss
 
 pytestmark = pytest.mark.system
 

@@ -10,7 +10,7 @@ import redis
 
 from ironkv.admin.local.nodes import Node, NodeFileSettings
 from ironkv.testing import NodeSet, free_ports, surroundings, wait_for
-from tests.write_load import REST_S
+from tests.support.write_load import REST_S
 
 HOSTS = [f"127.0.0.{number}" for number in (1, 2, 3)]
 PAUSE_MAX_S = 2.0

@@ -10,8 +10,8 @@ import pytest
 from bench import busy
 from ironkv.admin.client.connection import Client
 from ironkv.testing import TIMEOUT, Cluster, Node, NodeSet, Server
-from tests.proxy_process import running_proxy
 from tests.server.long_reads import is_ended
+from tests.support.proxy_process import running_proxy
 
 pytestmark = pytest.mark.system
 

@@ -6,8 +6,8 @@ import pytest
 
 from ironkv.admin.client.connection import Client
 from ironkv.testing import Cluster
-from tests.proxy_process import running_proxy
 from tests.server.slow_writes import ENDED
+from tests.support.proxy_process import running_proxy
 
 pytestmark = pytest.mark.system
 

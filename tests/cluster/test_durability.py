@@ -8,7 +8,7 @@ import pytest
 
 from ironkv.testing import Cluster, Server, wait_for
 from tests.profiles import scaled
-from tests.write_load import WriteLoad
+from tests.support.write_load import WriteLoad
 
 pytestmark = pytest.mark.system
 

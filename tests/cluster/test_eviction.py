@@ -7,10 +7,9 @@ from typing import Any
 import pytest
 import trustme
 
-from ironkv.admin.client.connection import Client, info
 from ironkv.testing import TIMEOUT, Cluster, Server, free_ports, wait_for
-from tests.cluster.test_renewal import section
-from tests.system.test_certificates import MountedSecret
+from tests.support.certificates import MountedSecret
+from tests.support.real_nodes import excess, facts, section
 
 MB = 1 << 20
 ROOM = 48 * MB
@@ -20,16 +19,6 @@ VALUE = "v" * 400
 WRITES = 100_000
 KEYS_MIN = 70_000
 """A little less than what fits in `ROOM`."""
-
-
-def facts(client: Client) -> dict[str, str]:
-    return info(client.call("INFO"))
-
-
-def excess(client: Client) -> int:
-    """Return the bytes that count against the limit and exceed it."""
-    seen = facts(client)
-    return int(seen["used_memory"]) - int(seen["maxmemory"])
 
 
 @pytest.mark.system

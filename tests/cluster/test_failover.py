@@ -10,7 +10,7 @@ import pytest
 from ironkv.testing import Cluster, wait_for
 from tests.cluster.conftest import CALM
 from tests.profiles import chosen
-from tests.write_load import WriteLoad
+from tests.support.write_load import WriteLoad
 
 pytestmark = pytest.mark.system
 

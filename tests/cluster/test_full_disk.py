@@ -19,7 +19,7 @@ from ironkv.admin.client.connection import ErrorReply
 from ironkv.storage.disk_space import update_free_bytes
 from ironkv.testing import Cluster, Node, Server, wait_for
 from tests.programs import MKFS
-from tests.small_disk import fill_completely, small_disk
+from tests.support.small_disk import fill_completely, small_disk
 
 pytestmark = pytest.mark.system
 

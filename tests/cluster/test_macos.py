@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.ports import port_for_a_cluster
 from tests.cluster.limited_node import FULL_FLUSHES, MACOS
-from tests.test_examples import BLOCK, PAGES, ROOT, Terminal, text_of
+from tests.support.page_examples import BLOCK, PAGES, ROOT, Terminal, text_of
+from tests.support.ports import port_for_a_cluster
 from tools.docs.recording import with_first_port
 
 SITE_CUSTOMIZE = f"""

@@ -4,7 +4,6 @@ design/faults-of-a-node.md lists these files, and what happens to each.
 """
 
 import contextlib
-import ctypes
 import os
 import signal
 import socket
@@ -23,30 +22,15 @@ from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.admin.local.proxy import accepts_connections
 from ironkv.testing import Cluster, Node, Server, free_ports, surroundings, wait_for
 from tests.cluster.conftest import CALM
-from tests.cluster.test_renewal import host, section
 from tests.health.observers import Problem, texts_of, tool
-from tests.modules.archive.test_absent_nodes import wait_until_uploaded
-from tests.small_disk import fill_completely, small_disk
-from tests.system.test_certificates import MountedSecret
+from tests.support.archives import wait_until_uploaded
+from tests.support.certificates import MountedSecret
+from tests.support.real_nodes import host, launch, section
+from tests.support.small_disk import fill_completely, small_disk
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 
-PR_CAPBSET_DROP = 24
-OVERRIDING_CAPABILITIES = (1, 2)
-"""CAP_DAC_OVERRIDE and CAP_DAC_READ_SEARCH, with which root ignores the permissions of files."""
 REASONS = {"missing": "No such file", "forbidden": "Permission denied", "full": "No space left"}
-
-
-def launch(words: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
-    """Start a program for which the permissions of files count, even if the tests run as root."""
-    libc = ctypes.CDLL(None)
-
-    def drop_capabilities() -> None:
-        if os.geteuid() == 0:
-            for capability in OVERRIDING_CAPABILITIES:
-                assert libc.prctl(PR_CAPBSET_DROP, capability, 0, 0, 0) == 0
-
-    return subprocess.Popen(words, stdin=subprocess.DEVNULL, preexec_fn=drop_capabilities, **options)
 
 
 def obey_permissions(node: Node) -> None:

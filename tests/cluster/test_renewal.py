@@ -1,18 +1,18 @@
 """Certificates and secrets of real nodes change. `tests/guides/test_security.py` has the whole procedures."""
 
 import ssl
-import urllib.request
 from pathlib import Path
 from typing import Any
 
 import pytest
 import trustme
 
-from ironkv.admin.client.connection import Client, ErrorReply, info
+from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.testing import Cluster, Node, Server, free_ports, surroundings, wait_for
 from tests.cluster.conftest import CALM
 from tests.modules.migration.source_server import PASSWORD, running_source
-from tests.system.test_certificates import MountedSecret
+from tests.support.certificates import MountedSecret
+from tests.support.real_nodes import get, host, section
 
 pytestmark = pytest.mark.system
 
@@ -26,16 +26,6 @@ BOTH = NEW | {name.replace("_", "_PREVIOUS_"): value for name, value in OLD.item
 
 def environment(values: dict[str, str]) -> dict[str, str]:
     return {f"IRONKV_{name}": value for name, value in values.items()}
-
-
-def section(secret: MountedSecret) -> dict[str, str]:
-    files = secret.files
-    return {"cert_file": files.certificate, "key_file": files.key, "ca_cert_file": files.authority}
-
-
-def host(node: Node) -> dict[str, str]:
-    with node.connect() as client:
-        return info(client.call("INFO", "host"))
 
 
 def serves(node: Node, expiry: int) -> bool:
@@ -65,13 +55,6 @@ def test_node_serves_a_renewed_certificate_and_reports_its_expiry(tmp_path: Path
                 assert float(line.split()[1]) == expiry
             with pytest.raises(ErrorReply, match="WRONGPASS"):
                 client.authenticate("another")
-
-
-def get(node: Node, path: str, token: str, context: ssl.SSLContext | None) -> str:
-    url = f"http{'s' if context else ''}://127.0.0.1:{node.settings.http_port}{path}"
-    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
-    with urllib.request.urlopen(request, timeout=20, context=context) as answer:
-        return str(answer.read().decode())
 
 
 @pytest.mark.nightly

@@ -15,7 +15,7 @@ from ironkv.testing import Cluster, surroundings, wait_for
 from tests.cluster.conftest import CALM, REJECTING
 from tests.cluster.planted_exceptions import PlantedExceptions, pid_of
 from tests.health.observers import tool
-from tests.write_load import WriteLoad
+from tests.support.write_load import WriteLoad
 
 ROOT = Path(__file__).resolve().parents[2]
 SSH = """\

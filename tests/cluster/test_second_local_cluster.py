@@ -11,13 +11,14 @@ from ironkv.admin.local.processes import port_is_free
 from ironkv.cli.__main__ import main
 from ironkv.cli.local.directory import ClusterDirectory
 from ironkv.testing import free_ports, wait_for
-from tests.cluster.test_start_cluster import Script, script  # noqa: F401  (a fixture)
+from tests.support.start_script import Script
+from tests.support.start_script import script as script
 
 pytestmark = [pytest.mark.system, pytest.mark.extended]
 
 
 @pytest.fixture
-def first(script):  # noqa: F811
+def first(script):
     """Return a runner for a stopped cluster, and stop its proxy afterwards."""
     yield script
     main(["cluster", "stop", "--dir", str(script.cluster.directory)])

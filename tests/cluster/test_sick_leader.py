@@ -17,7 +17,7 @@ from ironkv.admin.client.connection import Client, info
 from ironkv.replication.leadership.automatic_transfer import STABLE_MS
 from ironkv.testing import Cluster, Node
 from tests.cluster.conftest import VERY_CALM
-from tests.write_load import WriteLoad
+from tests.support.write_load import WriteLoad
 
 pytestmark = [
     pytest.mark.system,

@@ -12,8 +12,8 @@ import pytest
 from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.state.keyspace.victims import POLICIES
 from ironkv.testing import TIMEOUT, Cluster, wait_for
-from tests.cluster.test_eviction import excess, facts
 from tests.long_run.containers import NoContainer, control_group
+from tests.support.real_nodes import excess, facts
 
 MB: Final = 1 << 20
 SESSIONS: Final = 1_000

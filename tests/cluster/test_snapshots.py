@@ -12,7 +12,7 @@ import pytest
 from ironkv.admin.client.connection import ErrorReply
 from ironkv.testing import Cluster, Node, wait_for
 from tests.profiles import scaled
-from tests.write_load import WriteLoad
+from tests.support.write_load import WriteLoad
 
 pytestmark = pytest.mark.system
 

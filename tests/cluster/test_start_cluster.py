@@ -30,12 +30,13 @@ from ironkv.cli.local.directory import SECRET_FILE, ClusterDirectory
 from ironkv.cli.online.node_queries import read_status
 from ironkv.system.process_info import command_line, port_owner
 from ironkv.testing import Cluster, free_ports, wait_for
-from tests.cli.ports import port_for_a_cluster
 from tests.cluster.conftest import CALM
-from tests.server.test_tls import Authority
+from tests.support.certificates import Authority
+from tests.support.ports import port_for_a_cluster
+from tests.support.start_script import SCRIPT, Script
+from tests.support.start_script import script as script
 from tools.docs.recording import prepare_checkout
 
-SCRIPT = Path(__file__).resolve().parents[2] / "start_cluster.sh"
 COMPREHENSIVE = SCRIPT.with_name("test_ironkv_cluster.py")
 WITHOUT_A_CROWD = """
 import sys, test_ironkv_cluster as program
@@ -43,41 +44,6 @@ program.CHECKS[:] = [each for each in program.CHECKS if each.run is not program.
 sys.exit(program.main([]))
 """
 """Code for `python -c`: the comprehensive check without its 1,000 connections."""
-
-
-class Script:
-    """Runner of the script in a temporary directory. `nodes` reads the pid files that the script writes."""
-
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
-        self.nodes = cluster.nodes
-
-    def run(self, *words: str, password: str = "") -> subprocess.CompletedProcess[str]:
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("IRONKV_")}
-        environment["IRONKV_START_DIR"] = str(self.cluster.directory)
-        environment["IRONKV_START_PYTHON"] = sys.executable
-        environment["REDISCLI_AUTH"] = password
-        return subprocess.run(
-            [str(SCRIPT), *words],
-            cwd="/",
-            env=environment,
-            capture_output=True,
-            text=True,
-            timeout=120,
-            check=False,
-        )
-
-    def pids(self) -> list[int | None]:
-        return [process.pid if (process := node.process()) else None for node in self.nodes]
-
-
-@pytest.fixture
-def script(tmp_path: Path) -> Iterator[Script]:
-    cluster = Cluster(parent=tmp_path, settings=CALM)
-    try:
-        yield Script(cluster)
-    finally:
-        cluster.close()
 
 
 @pytest.mark.nightly

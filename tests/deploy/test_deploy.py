@@ -16,20 +16,9 @@ from ironkv.config import settings as config
 from ironkv.config import sources
 from ironkv.testing import Cluster
 from tests.programs import SYSTEMD_ANALYZE
+from tests.support.containers import DOCKER, ROOT, compose, image_environment
 
-ROOT = Path(__file__).resolve().parents[2]
-DOCKER = ROOT / "deploy" / "docker"
 UNIT = ROOT / "deploy" / "systemd" / "ironkv@.service"
-
-
-def image_environment() -> dict[str, str]:
-    (words,) = re.findall(r"^ENV ((?:.*\\\n)*.*)$", (DOCKER / "Dockerfile").read_text(), re.MULTILINE)
-    return dict(word.split("=", 1) for word in words.replace("\\\n", " ").split())
-
-
-def compose() -> dict[str, Any]:
-    found: dict[str, Any] = yaml.safe_load((DOCKER / "compose.yaml").read_text())
-    return found
 
 
 def services() -> dict[str, Any]:

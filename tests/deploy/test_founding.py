@@ -7,8 +7,9 @@ import sys
 import pytest
 
 from ironkv.testing import Cluster, surroundings, wait_for
-from tests.deploy.test_deploy import compose
-from tests.deploy.test_kubernetes import REQUIRED, job_named, objects
+from tests.deploy.chart import objects
+from tests.support.containers import compose
+from tests.support.manifests import REQUIRED, job_named
 
 pytestmark = [pytest.mark.system, pytest.mark.extended]
 

@@ -9,12 +9,11 @@ import pytest
 
 from tests.deploy.chart import CHART, helm
 from tests.deploy.kubernetes_api import KubernetesApi
-from tests.deploy.test_kubernetes import REQUIRED
+from tests.support.manifests import SET, VALUES
 
 pytestmark = pytest.mark.system
 
 SECRET = "/api/v1/namespaces/prod/secrets/ironkv"
-VALUES = {"image": REQUIRED["image"]}
 
 
 def test_random_secrets_survive_an_upgrade() -> None:
@@ -48,7 +47,6 @@ def test_fewer_replicas_need_a_confirmation_that_the_nodes_were_removed() -> Non
         assert api.objects["/apis/apps/v1/namespaces/prod/statefulsets/ironkv"]["spec"]["replicas"] == 3
 
 
-SET = "/apis/apps/v1/namespaces/prod/statefulsets/ironkv"
 OLD, NEW, THIRD = (f"the {which} secret of all nodes" for which in ("old", "new", "third"))
 
 

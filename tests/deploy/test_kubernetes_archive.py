@@ -6,7 +6,7 @@ import pytest
 
 from ironkv.cli.parser import parse
 from tests.deploy.chart import objects
-from tests.deploy.test_kubernetes import REQUIRED, named, one
+from tests.support.manifests import REQUIRED, named, one
 
 ARCHIVE: dict[str, Any] = {
     "url": "s3://backups/shop",

@@ -9,7 +9,7 @@ import yaml
 from ironkv.testing import Cluster, wait_for
 from tests.deploy import kubernetes_api
 from tests.deploy.chart import CHART, PLAIN, helm
-from tests.deploy.test_kubernetes_api import SET, VALUES
+from tests.support.manifests import SET, VALUES
 
 pytestmark = pytest.mark.system
 

@@ -10,7 +10,7 @@ import pytest
 from ironkv.testing import ShardedCluster
 from tests.deploy.chart import CHART, helm, objects
 from tests.deploy.kubernetes_api import KubernetesApi
-from tests.deploy.test_kubernetes import CUSTOM, EVERYTHING, REQUIRED, job_named, of_kind, one, settings_of
+from tests.support.manifests import CUSTOM, EVERYTHING, REQUIRED, job_named, of_kind, one, settings_of
 
 REDIRECT = {"onFollowerWrite": "redirect"}
 NAMES = ["ironkv", "ironkv-shard2", "ironkv-shard3"]

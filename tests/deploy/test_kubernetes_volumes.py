@@ -15,7 +15,8 @@ from ironkv.admin.client.connection import ErrorReply, maps
 from ironkv.admin.local.nodes import Node, NodeFileSettings
 from ironkv.cli.__main__ import main
 from ironkv.testing import NodeSet, Server, free_ports, surroundings, wait_for
-from tests.deploy.test_kubernetes import REQUIRED, objects, one
+from tests.deploy.chart import objects
+from tests.support.manifests import REQUIRED, one
 
 PASSWORD = "of the clients"
 

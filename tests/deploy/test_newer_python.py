@@ -14,7 +14,6 @@ import pytest
 
 from ironkv import __version__
 from ironkv.testing import wait_for
-from tests.deploy.test_release import committed_copy
 from tests.guides.installation import (
     ADMIN,
     APP,
@@ -28,6 +27,7 @@ from tests.guides.installation import (
 from tests.guides.machines import PYTHON, Machines, machines
 from tests.guides.sections import blocks_of, command_of, filled, shell
 from tests.programs import ANY_REDIS
+from tests.support.checkouts import committed_copy
 from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_VERSION
 
 pytestmark = [pytest.mark.system, pytest.mark.nightly, pytest.mark.timeout(1800)]

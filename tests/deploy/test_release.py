@@ -3,8 +3,6 @@
 import json
 import os
 import re
-import shutil
-import subprocess
 import sys
 import sysconfig
 import tomllib
@@ -16,44 +14,15 @@ import redis
 import yaml
 
 from ironkv import __version__
-from tests.cli.ports import port_for_a_cluster
 from tests.deploy.chart import CHART, CHART_VERSION, rendered
-from tests.programs import ANY_REDIS, GIT
+from tests.programs import ANY_REDIS
+from tests.support.checkouts import COMMIT, ROOT, clean, committed_copy, run
+from tests.support.ports import port_for_a_cluster
 from tools.docs import recording
 
-ROOT = Path(__file__).resolve().parents[2]
 IMAGE = "registry.example/ironkv"
-COMMIT = ("git", "-c", "user.name=t", "-c", "user.email=t@example.org", "commit", "-qm", "all")
 
 pytestmark = pytest.mark.nightly
-
-
-def run(*command: str | Path, cwd: Path, environment: dict[str, str] | None = None) -> str:
-    done = subprocess.run(
-        command, cwd=cwd, env=environment or clean(), capture_output=True, text=True, check=False
-    )
-    assert done.returncode == 0, (command, done.stdout[-2000:], done.stderr[-2000:])
-    return done.stdout
-
-
-def clean() -> dict[str, str]:
-    """Return an environment in which Python does not find this checkout."""
-    return {name: text for name, text in os.environ.items() if not name.startswith(("IRONKV_", "PYTHONPATH"))}
-
-
-def committed_copy(tree: Path) -> None:
-    """Create a Git checkout in `tree` whose only commit has the files as they are here, committed or not."""
-    GIT.require()
-    if not (ROOT / ".git").exists():
-        pytest.skip("a release is built from a git checkout, and this is a plain copy")
-    names = run("git", "ls-files", "--cached", "--others", "--exclude-standard", cwd=ROOT).splitlines()
-    for name in names:
-        if (ROOT / name).is_file() and not name.startswith("tests/"):
-            (tree / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(ROOT / name, tree / name)
-    run("git", "init", "--quiet", cwd=tree)
-    run("git", "add", ".", cwd=tree)
-    run(*COMMIT, cwd=tree)
 
 
 @pytest.fixture(scope="module")

@@ -1,10 +1,10 @@
-"""Virtual nodes (`tests.node.virtual`) for the tests of features."""
+"""Virtual nodes (`tests.support.virtual_cluster`) for the tests of features."""
 
 import pytest
 
 from tests.features.session import Session
 from tests.node.conftest import cluster, leader, make_cluster  # noqa: F401
-from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 
 @pytest.fixture

@@ -3,8 +3,8 @@
 from typing import Any
 
 from ironkv.admin.client.connection import encode
-from tests.node.virtual import VirtualNode
 from tests.state.commands.wire import meaning
+from tests.support.virtual_cluster import VirtualNode
 
 
 class Session:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.node.virtual import Maker
+from tests.support.virtual_cluster import Maker
 
 
 def test_clients_that_follow_redirects_get_the_leaders_address(make_cluster: Maker) -> None:

@@ -5,8 +5,9 @@ from dataclasses import replace
 import pytest
 
 from ironkv.admin.diagnosis.findings import Level
-from tests.cli import test_doctor
-from tests.features.test_health import verdict
+from tests.support.doctor import cluster as doctor_cluster
+from tests.support.doctor import judged
+from tests.support.node_reports import verdict
 
 DELAYS = ("cpu", "cpu wait", "disk speed", "commits", "event loop")
 
@@ -68,9 +69,9 @@ def test_a_follower_that_waits_for_a_core_is_named_as_the_cause_of_the_leaders_d
         "raft_behind_seconds": "node2=20", "recent_publisher_throttle_seconds": "20",
         "recent_leader_terms": ",".join(f"{term}=election" for term in range(6)),
     }  # fmt: skip
-    nodes = test_doctor.cluster(**fact, host_cpu_percent="3")
+    nodes = doctor_cluster(**fact, host_cpu_percent="3")
     nodes[0] = replace(nodes[0], info={**nodes[0].info, **delays})
-    found = test_doctor.judged(nodes)
+    found = judged(nodes)
     texts = {each.subject: each.text for each in found if each.is_problem}
     assert texts.pop("cpu wait").startswith("node2 ")
     assert texts.keys() == {"commits", "writes", "followers", "publishers", "elections"}

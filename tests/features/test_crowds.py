@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 from ironkv.features.tracking.tracking import FEW_CLIENTS
-from tests.node.virtual import Client, Maker, VirtualNode
+from tests.support.virtual_cluster import Client, Maker, VirtualNode
 
 
 @pytest.fixture

@@ -1,45 +1,21 @@
 """Facts for the judgment of health, in virtual time. tests/health/ has real clusters."""
 
-from typing import Any
-
 import pytest
 
 from ironkv.admin.diagnosis import cpu_checks
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.admin.diagnosis.proxy_checks import proxies_of
-from ironkv.features.health import exchange, last_backup, proxies, recent
-from ironkv.features.health.exchange import GatheredFacts
+from ironkv.features.health import last_backup, proxies, recent
 from ironkv.system import cpu_meter
-from ironkv.web.findings import HealthVerdict, verdict_of
 from ironkv.web.node_stats import collect_stats
-from tests.node.virtual import Cluster, Maker, VirtualNode
-from tests.server.test_call_counts import calls_in
+from tests.support.call_counts import calls_in
+from tests.support.node_reports import errors, fields, verdict
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 REPORT = (
     "id={:016x},name={},version=1,clients=2,maxclients=9,uptime=60,leaderless={},stopping=0,"
     "abandoning=0,abandoned_ago=0"
 )
-
-
-def verdict(cluster: Cluster, node: VirtualNode) -> HealthVerdict:
-    cluster.advance(exchange.REUSE_MS)
-    gathered: list[GatheredFacts] = []
-    node.do(lambda: node.features.facts.gather(gathered.append))
-    cluster.settle()
-    if not gathered:
-        cluster.advance(1000 * exchange.ANSWER_S + 100)
-    (facts,) = gathered
-    return verdict_of(facts)
-
-
-def errors(cluster: Cluster, node: VirtualNode) -> dict[str, str]:
-    """Return the errors, without those about the machine that runs the test."""
-    found = verdict(cluster, node).errors()
-    return {subject: text for subject, text in found.items() if not subject.startswith(("disk", "memory"))}
-
-
-def fields(node: VirtualNode) -> dict[str, Any]:
-    return dict(node.features.info.fields("health"))
 
 
 def test_a_follower_whose_disk_hangs_is_found(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,6 +1,6 @@
 """The console's list of the hottest keys."""
 
-from tests.node.virtual import VirtualNode
+from tests.support.virtual_cluster import VirtualNode
 
 
 def load(node: VirtualNode, batch: int) -> None:

@@ -7,8 +7,8 @@ from ironkv.state.commands.command_info import documentation
 from ironkv.state.commands.local import unserved
 from ironkv.state.commands.table import every
 from tests.features.session import Session
-from tests.node.virtual import VirtualNode
 from tests.state.commands.oracle import Oracle
+from tests.support.virtual_cluster import VirtualNode
 
 
 def test_each_declared_command_has_a_handler_that_gives_its_syntax(node: VirtualNode) -> None:

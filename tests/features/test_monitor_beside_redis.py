@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
-from tests.node.beside_redis import Beside
-from tests.node.virtual import Maker, clusters
 from tests.state.commands.oracle import Oracle
+from tests.support.beside_redis import Beside
+from tests.support.virtual_cluster import Maker, clusters
 
 SCRIPT = (
     "redis.call('set',KEYS[1],ARGV[1]);redis.pcall('get');redis.call('select',1);"

@@ -1,8 +1,8 @@
 """What a new leader says about a follower that has confirmed nothing to it yet."""
 
 from ironkv.web.node_stats import collect_stats
-from tests.features.test_health import fields
-from tests.node.virtual import Maker
+from tests.support.node_reports import fields
+from tests.support.virtual_cluster import Maker
 
 
 def test_follower_is_behind_only_since_the_election(make_cluster: Maker) -> None:

@@ -1,6 +1,6 @@
 """CONFIG SET notify-keyspace-events goes through the log."""
 
-from tests.node.virtual import Cluster, Maker
+from tests.support.virtual_cluster import Cluster, Maker
 
 SET = "CONFIG SET notify-keyspace-events"
 

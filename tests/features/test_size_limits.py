@@ -9,7 +9,8 @@ from ironkv.state.commands.scripting import eval, function_libraries
 from ironkv.state.commands.scripting.effects import LIBRARIES, SCRIPT, apply_effects
 from ironkv.state.rdb.payload import dump_libraries
 from ironkv.state.tables import scripts
-from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.support.scripts import library
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 LIMIT = 10_000
 ABOVE = f"above the limit of {LIMIT}"
@@ -22,12 +23,6 @@ def _small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(eval, "LOADED_SCRIPTS_BYTES", LIMIT)
     monkeypatch.setattr(scripts, "LOADED_SCRIPTS_BYTES", LIMIT)
     monkeypatch.setattr(scripts, "EVALUATED_SCRIPTS_BYTES", LIMIT)
-
-
-def library(name: str, size: int) -> bytes:
-    """Return the text of a library with this many bytes, and one function of the same name."""
-    text = f"#!lua name={name}\nredis.register_function('{name}', function() return {size} end) --"
-    return text.encode().ljust(size, b"x")
 
 
 def script(number: int) -> bytes:

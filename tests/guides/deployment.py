@@ -24,11 +24,11 @@ from ironkv.admin.local.proxy import accepts_connections
 from ironkv.testing import Cluster, ShardedCluster, free_ports, surroundings, wait_for
 from ironkv.testing.workspace import wait_until_loaded
 from tests.cluster.conftest import CALM
-from tests.cluster.test_renewal import get, section
 from tests.guides.sections import Section
-from tests.modules.archive.test_absent_nodes import wait_until_uploaded
-from tests.system.test_certificates import MountedSecret, for_clients_only, for_servers_only
-from tests.write_load import Pattern, WriteLoad
+from tests.support.archives import wait_until_uploaded
+from tests.support.certificates import MountedSecret, for_clients_only, for_servers_only
+from tests.support.real_nodes import get, section
+from tests.support.write_load import Pattern, WriteLoad
 
 RELOADED = "certificates reloaded"
 

@@ -16,10 +16,10 @@ import pytest
 import redis
 
 from ironkv.testing import wait_for
-from tests.deploy.test_release import committed_copy
 from tests.guides.machines import PYTHON, Machines
 from tests.guides.sections import Section, command_of, filled, shell
 from tests.programs import ANY_REDIS, CHROMIUM, GARAGE, PROMETHEUS, SETPRIV
+from tests.support.checkouts import committed_copy
 
 ROOT = Path(__file__).resolve().parents[2]
 NODES = ("node1", "node2", "node3")

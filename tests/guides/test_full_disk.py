@@ -13,8 +13,8 @@ from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.testing import Cluster, Node, wait_for
 from tests.guides.history import assert_has_all_data
 from tests.guides.sections import Section, shell
-from tests.small_disk import fill_completely, small_disk
-from tests.write_load import WriteLoad
+from tests.support.small_disk import fill_completely, small_disk
+from tests.support.write_load import WriteLoad
 
 pytestmark = pytest.mark.system
 

@@ -13,10 +13,10 @@ import redis
 
 from ironkv.testing import Server, wait_for
 from tests.guides.sections import Section, sections_of
-from tests.guides.test_undo import Shop, open_shop
-from tests.modules.archive.test_absent_nodes import wait_until_uploaded
 from tests.modules.migration.source_server import PASSWORD, running_source
 from tests.programs import NODE, ROOT
+from tests.support.archived_shop import Shop, open_shop
+from tests.support.archives import wait_until_uploaded
 
 PAGE = "job-queues.md"
 PROGRAMS = Path(__file__).parent / "queues"

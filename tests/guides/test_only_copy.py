@@ -11,7 +11,7 @@ from tests.guides.by_hand import start_as_printed
 from tests.guides.history import KEYS
 from tests.guides.sections import Section
 from tests.programs import ANY_REDIS
-from tests.replication.test_scrubbing import flip_in
+from tests.support.disk_faults import flip_in
 
 pytestmark = pytest.mark.system
 

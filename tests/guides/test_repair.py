@@ -15,7 +15,7 @@ from tests.guides.by_hand import move_away, set_cluster, start_as_printed
 from tests.guides.history import assert_has_all_data, cluster_with_history, wait_for_vote
 from tests.guides.sections import Section, shell
 from tests.programs import ANY_REDIS
-from tests.replication.test_scrubbing import flip_in
+from tests.support.disk_faults import flip_in
 
 pytestmark = pytest.mark.system
 

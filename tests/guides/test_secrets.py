@@ -18,7 +18,7 @@ from tests.cluster.conftest import CALM
 from tests.guides.deployment import start_proxy
 from tests.guides.production import SECRETS, settings_file
 from tests.modules.archive.helpers import ironkv
-from tests.modules.archive.test_absent_nodes import wait_until_uploaded
+from tests.support.archives import wait_until_uploaded
 from tests.web.conftest import get, post
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]

@@ -21,13 +21,13 @@ from ironkv.admin.diagnosis.judgment import judge
 from ironkv.cli.online.shard_queries import read_cluster
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.cluster.conftest import CALM
-from tests.cluster.test_renewal import section
 from tests.guides.deployment import Deployment, Style, configure, restart, start_proxy
 from tests.guides.sections import Section, commands_in, shell
 from tests.health.observers import Problem, texts_of, tool
 from tests.programs import ANY_REDIS
-from tests.system.test_certificates import MountedSecret, for_clients_only, for_servers_only
-from tests.write_load import Pattern, WriteLoad
+from tests.support.certificates import MountedSecret, for_clients_only, for_servers_only
+from tests.support.real_nodes import section
+from tests.support.write_load import Pattern, WriteLoad
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from ironkv.testing import free_ports
-from tests.cli.ports import port_for_a_cluster
 from tests.guides.sections import blocks_of, command_of, filled, shell
 from tests.programs import ANY_REDIS
-from tests.test_examples import with_ports_from
+from tests.support.page_examples import with_ports_from
+from tests.support.ports import port_for_a_cluster
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 

@@ -15,8 +15,8 @@ from ironkv.cli.__main__ import main
 from ironkv.exit_status import FAILED, TEMPORARY_FAILURE
 from ironkv.testing import Node, wait_for
 from tests.programs import PROMTOOL
+from tests.support.alert_rules import RULES
 from tests.web.conftest import TOKEN, get
-from tests.web.test_prometheus import RULES
 
 
 class Problem(NamedTuple):

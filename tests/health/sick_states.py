@@ -23,10 +23,10 @@ from tests.cluster.conftest import CALM
 from tests.cluster.planted_exceptions import PlantedExceptions, pid_of
 from tests.guides.deployment import restart
 from tests.health.observers import Problem, console, texts_of, tool, wait_until_healthy
-from tests.modules.archive.test_absent_nodes import wait_until_uploaded
 from tests.modules.migration.source_server import PASSWORD as SOURCE_PASSWORD
 from tests.modules.migration.source_server import running_source
-from tests.replication.test_scrubbing import flip_in
+from tests.support.archives import wait_until_uploaded
+from tests.support.disk_faults import flip_in
 from tests.web.conftest import TOKEN
 
 SETTINGS: Sections = {**CALM, "http": {"enabled": True, "token": TOKEN}}

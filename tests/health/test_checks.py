@@ -9,8 +9,8 @@ from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.features.management.host_info import fingerprint
 from ironkv.replication.peers.identity import Identity
 from tests.node.conftest import make_cluster  # noqa: F401
-from tests.node.virtual import Cluster, Maker
-from tests.replication.peers.test_saved_secret import FILES, OLD, RAW
+from tests.support.secret_files import FILES, OLD, RAW
+from tests.support.virtual_cluster import Cluster, Maker
 
 
 def _problems(cluster: Cluster) -> list[str]:

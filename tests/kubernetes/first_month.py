@@ -21,7 +21,7 @@ from tests.kubernetes.machine import NAME
 from tests.kubernetes.steps import BACKUP, WAIT_S, WRITES, Operator, Release, until
 from tests.modules.archive.s3 import S3Server
 from tests.programs import ANY_REDIS
-from tests.write_load import WriteLoad
+from tests.support.write_load import WriteLoad
 
 WAIT: Final = ("--wait", f"--timeout={WAIT_S}s")
 USERS: Final = {"auth.users.app": "~* &* +@all -@admin"}

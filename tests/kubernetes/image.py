@@ -24,7 +24,7 @@ from typing import Final
 from packaging.requirements import Requirement
 
 from tests.deploy.chart import CHART_VERSION
-from tests.deploy.test_deploy import image_environment
+from tests.support.containers import image_environment
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 REPOSITORY: Final = "registry.example/ironkv"

@@ -14,7 +14,7 @@ from ironkv.admin.client.connection import Argument, ErrorReply, Reply, info
 from tests.kubernetes.api import ADDRESS, run
 from tests.kubernetes.steps import WRITES, Operator, Release, until
 from tests.modules.archive.s3 import S3Server
-from tests.write_load import WriteLoad
+from tests.support.write_load import WriteLoad
 
 SUFFIXES: Final = ("", "-shard2", "-shard3")
 REDIRECT: Final = {"onFollowerWrite": "redirect"}

@@ -21,7 +21,7 @@ from ironkv.admin.diagnosis.node_status import fields
 from ironkv.testing import wait_for
 from tests.kubernetes.api import ADDRESS, apply, get, run
 from tests.modules.archive.s3 import S3Server
-from tests.write_load import Pattern, WriteLoad
+from tests.support.write_load import Pattern, WriteLoad
 
 WAIT_S: Final = 400
 PACKED: Final = Path.home() / "chart.tgz"

@@ -38,8 +38,8 @@ from tests.long_run.host_names import NODE_IDS, host_name
 from tests.long_run.recording import DETAIL, Recorder
 from tests.sim.checks import must
 from tests.sizes.campaign import MAXMEMORY, MEMORY_MB
-from tests.small_disk import small_disk
-from tests.system.test_certificates import MountedSecret
+from tests.support.certificates import MountedSecret
+from tests.support.small_disk import small_disk
 from tests.upgrade import PREVIOUS_COMMIT
 
 FIRST: Final = "shard1"

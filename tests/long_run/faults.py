@@ -25,7 +25,7 @@ from tests.long_run.clients import LIMIT_S
 from tests.long_run.deployment import Deployment, host_number
 from tests.long_run.recording import DETAIL, FAULT, MOVE, Recorder
 from tests.long_run.values import FEED_PREFIX
-from tests.small_disk import fill_completely
+from tests.support.small_disk import fill_completely
 
 KILL: Final = "kill"
 FREEZE: Final = "freeze"

@@ -24,7 +24,7 @@ from ironkv.testing import Cluster
 from tests.clients.conftest import programs
 from tests.long_run.containers import NoContainer, throttled
 from tests.programs import NODE
-from tests.proxy_process import running_proxy
+from tests.support.proxy_process import running_proxy
 
 pytestmark = [pytest.mark.system, pytest.mark.nightly, pytest.mark.timeout(1_800)]
 

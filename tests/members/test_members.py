@@ -14,7 +14,7 @@ from ironkv.admin.client.connection import ErrorReply, info, maps
 from ironkv.admin.client.outcomes import Outcome, outcome_of
 from ironkv.testing import Cluster, Node, free_ports, wait_for
 from tests.guides.deployment import start_proxy
-from tests.write_load import WriteLoad
+from tests.support.write_load import WriteLoad
 
 pytestmark = pytest.mark.system
 

@@ -10,8 +10,8 @@ from ironkv.admin.client.connection import encode
 from ironkv.hooks.registry import MODULES, in_order
 from ironkv.modules.json.state.document import JsonDocument
 from ironkv.state.rdb import payload
-from tests.node.virtual import Cluster
-from tests.test_layers import ROOT
+from tests.support.package_source import ROOT
+from tests.support.virtual_cluster import Cluster
 
 DATA = {
     "json": [b"JSON.SET", b"document", b"$", b"[1]"],

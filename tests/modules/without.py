@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from ironkv import modules
 
 if TYPE_CHECKING:
-    from tests.node.virtual import Cluster
+    from tests.support.virtual_cluster import Cluster
 
 
 class Omitted:
@@ -66,7 +66,7 @@ def main() -> None:
     action, folder, *names = sys.argv[1:]
     modules.NAMES = tuple(name for name in modules.NAMES if name not in names)
     sys.meta_path.insert(0, Omitted(names))
-    from tests.node.virtual import Cluster
+    from tests.support.virtual_cluster import Cluster
 
     for path in sorted(Path(folder).iterdir()):
         cluster = Cluster(path, 3 if action == "serve" else 1)

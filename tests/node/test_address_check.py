@@ -8,7 +8,7 @@ from ironkv import testing
 from ironkv.cli.__main__ import main
 from ironkv.config.settings import Settings
 from ironkv.node.address_check import AddressCheck
-from tests.node.virtual import Cluster, Maker
+from tests.support.virtual_cluster import Cluster, Maker
 
 
 def _started(cluster: Cluster, *commands: str) -> Cluster:

@@ -15,9 +15,9 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.tables import encoding_limits
 from ironkv.state.tables.encoding_limits import DEFAULT, EncodingLimits
-from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.state.commands.local import Local
 from tests.state.commands.oracle import Oracle
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "25"))
 

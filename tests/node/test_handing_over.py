@@ -3,8 +3,8 @@
 import pytest
 
 from ironkv.admin.client.connection import encode
-from tests.node.stopping import VirtualStop
-from tests.node.virtual import Maker
+from tests.support.stopping import VirtualStop
+from tests.support.virtual_cluster import Maker
 
 
 def test_transfer_completes_earlier_writes_and_delays_new_ones(

@@ -4,7 +4,7 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.state.keyspace import slot_codec
-from tests.node.virtual import Client, Cluster, VirtualNode
+from tests.support.virtual_cluster import Client, Cluster, VirtualNode
 
 
 def ask(client: Client, *words: str) -> object:

@@ -7,7 +7,7 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.state.keyspace import slot_codec
-from tests.node.virtual import Client, Maker
+from tests.support.virtual_cluster import Client, Maker
 
 LINES = """
 SET a 1 | SET a 2 IFEQ 1 | SET a 3 IFEQ 1 | SET a 3 IFNE 2 GET | SET a 4 IFDNE 0123456789abcdef EX 100

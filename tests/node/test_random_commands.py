@@ -15,9 +15,9 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.state.commands.table import Command
 from ironkv.state.keyspace import slot_codec
-from tests.features.memory.test_eviction import KEY_BYTES
-from tests.node.virtual import Client, Cluster, Maker
 from tests.state.commands.syntax import FILL, KEYS, request, syntaxes
+from tests.support.memory_limits import KEY_BYTES
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 SEEDS = int(os.environ.get("IRONKV_EXAMPLES", "15"))
 STEPS = 200

@@ -1,6 +1,6 @@
 """The end of a node."""
 
-from tests.node.virtual import Maker
+from tests.support.virtual_cluster import Maker
 
 
 def test_connection_that_was_accepted_before_the_end_is_not_served(make_cluster: Maker) -> None:

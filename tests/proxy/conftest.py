@@ -3,8 +3,8 @@
 import pytest
 
 from tests.node.conftest import make_cluster  # noqa: F401
-from tests.node.virtual import Cluster, Maker
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.virtual_cluster import Cluster, Maker
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 
 @pytest.fixture

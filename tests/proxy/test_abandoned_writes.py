@@ -3,9 +3,9 @@
 import pytest
 
 from ironkv.admin.diagnosis import proxy_checks
-from tests.features.test_health import verdict
-from tests.node.virtual import Cluster
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.node_reports import verdict
+from tests.support.virtual_cluster import Cluster
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 
 @pytest.mark.sweep

@@ -5,8 +5,8 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.proxy.client.client import ProxyClient
 from ironkv.proxy.requests import PLAIN, WHOLE_TRANSACTIONS, plan_group
-from tests.node.virtual import Cluster
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.virtual_cluster import Cluster
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 TRANSACTION = ("MULTI", "INCR n", "EXPIRE n 60", "EXEC")
 BEGUN = [b"OK", b"QUEUED", b"QUEUED"]

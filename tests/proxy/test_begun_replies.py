@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.node.stopping import VirtualStop
-from tests.node.virtual import Cluster, Maker
-from tests.proxy.test_unread_output import Reader, call
-from tests.proxy.virtual import VirtualProxy
+from tests.support.proxy_readers import Reader, call
+from tests.support.stopping import VirtualStop
+from tests.support.virtual_cluster import Cluster, Maker
+from tests.support.virtual_proxy import VirtualProxy
 
 JOBS = [b"%d" % number * 1_000_000 for number in range(6)]
 

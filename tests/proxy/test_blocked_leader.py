@@ -4,8 +4,8 @@ from functools import partial
 
 import pytest
 
-from tests.node.virtual import Maker
-from tests.proxy.test_outages import Outage
+from tests.support.proxy_outages import Outage
+from tests.support.virtual_cluster import Maker
 
 pytestmark = pytest.mark.extended
 

@@ -2,17 +2,9 @@
 
 import pytest
 
-from ironkv.admin.client.connection import encode
-from tests.node.virtual import Cluster
-from tests.proxy.virtual import Application, VirtualProxy
-
-MEGABYTE = 1 << 20
-
-
-def configure(proxy: VirtualProxy, name: str, value: str) -> None:
-    """Send CONFIG SET through the proxy, and wait for the next poll."""
-    assert proxy.client().raw(encode(["CONFIG", "SET", name, value])).take() == [b"OK"]
-    proxy.cluster.advance(150)
+from tests.support.proxy_readers import MEGABYTE, configure
+from tests.support.virtual_cluster import Cluster
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 
 def publish(cluster: Cluster, count: int, size: int = 100_000) -> None:

@@ -7,9 +7,9 @@ import pytest
 from ironkv.errors import OutOfSpace
 from ironkv.proxy.client.client_socket import ClientSocket
 from ironkv.storage.origins import Origin
-from tests.node.exceptions import Planted
-from tests.node.virtual import Cluster, Maker
-from tests.proxy.virtual import FIRST_PORT, Application, VirtualProxy
+from tests.support.exceptions import Planted
+from tests.support.virtual_cluster import Cluster, Maker
+from tests.support.virtual_proxy import FIRST_PORT, Application, VirtualProxy
 
 pytestmark = pytest.mark.extended
 

@@ -5,7 +5,7 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.features.limits import client_memory
 from ironkv.features.memory import machine_memory
-from tests.proxy.virtual import VirtualProxy
+from tests.support.virtual_proxy import VirtualProxy
 
 MB = 1 << 20
 

@@ -3,9 +3,9 @@
 import pytest
 
 from ironkv.proxy.cluster import link
-from tests.node.virtual import Cluster
-from tests.proxy.sockets import End
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.sockets import End
+from tests.support.virtual_cluster import Cluster
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 
 def request_links(proxy: VirtualProxy) -> list[End]:

@@ -10,7 +10,7 @@ from ironkv.proxy.cluster.link import NodeAddress
 from ironkv.proxy.core import ProxyOptions
 from ironkv.proxy.program.departed_clients import DEPARTED_MIN
 from ironkv.proxy.program.process import ProxyPorts, _ProxyProcess
-from tests.replication.peers.test_links import run, until
+from tests.support.peer_links import run, until
 
 
 def test_departed_clients_do_not_wait_for_pythons_own_collection() -> None:

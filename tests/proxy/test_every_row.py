@@ -11,11 +11,11 @@ from ironkv.state.commands.named_keys import keys_of
 from ironkv.state.commands.routing import NEEDS_ALL_SLOTS
 from ironkv.state.commands.table import LOCAL, WRITE, Args, Command, every
 from tests.modules.shards.node.conftest import shards  # noqa: F401
-from tests.modules.shards.node.virtual import Shards
-from tests.proxy.sharded import RoutingProxy
 from tests.rows import data
 from tests.rows.requests import KEY_NAMES, Requests
 from tests.state.commands.syntax import tokens_of
+from tests.support.sharded_proxy import RoutingProxy
+from tests.support.virtual_shards import Shards
 
 CALL = b"return redis.pcall(unpack(ARGV))"
 DRAWN = 6

@@ -1,46 +1,15 @@
 """In an outage, the proxy's fail-fast port refuses each request that would wait and has had no effect."""
 
-from functools import partial
-
 import pytest
 
 from ironkv.admin.client.connection import encode
-from ironkv.request_rules.outage import FAILOVER_S, READ_S
-from tests.node.virtual import Maker
-from tests.proxy.test_outages import SCRIPT, Outage
-from tests.proxy.virtual import FAIL_FAST_PORT, VirtualProxy
+from ironkv.request_rules.outage import READ_S
+from tests.support.proxy_outages import DOWN, OUTAGE_MS, SCRIPT, Site
+from tests.support.proxy_outages import site as site
+from tests.support.virtual_cluster import Maker
+from tests.support.virtual_proxy import FAIL_FAST_PORT, VirtualProxy
 
 pytestmark = pytest.mark.extended
-
-OUTAGE_MS = 1000 * FAILOVER_S + 1_000
-DOWN = "-CLUSTERDOWN"
-
-
-class Site(Outage):
-    """A cluster whose client is connected to the fail-fast port, and one of the two kinds of outage."""
-
-    def __init__(self, make_cluster: Maker, fault: str) -> None:
-        super().__init__(make_cluster, "proxy", timeout_ms=10_000)
-        assert self.proxy is not None
-        self.worker = self.client
-        self.connect = partial(self.proxy.client, port=FAIL_FAST_PORT)
-        self.client = self.connect()
-        self._fault = fault
-
-    def fail(self, ms: float = OUTAGE_MS) -> None:
-        if self._fault == "no majority":
-            self.begin()
-            self.cluster.advance(ms)
-        else:
-            self.hang_disks(ms)
-
-    def recover(self) -> list[object]:
-        return self.end() if self._fault == "no majority" else self.release_disks()
-
-
-@pytest.fixture(params=["no majority", "hanging disks"])
-def site(make_cluster: Maker, request: pytest.FixtureRequest) -> Site:
-    return Site(make_cluster, request.param)
 
 
 @pytest.mark.parametrize("is_new", [False, True], ids=["pooled", "new connection"])

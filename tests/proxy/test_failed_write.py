@@ -3,11 +3,10 @@
 import pytest
 
 from ironkv.state.commands.lists import lists
-from tests.node.exceptions import Planted
-from tests.node.virtual import Maker
-from tests.proxy.test_outages import SCRIPT, Outage, outage  # noqa: F401
-
-# ruff: noqa: F811
+from tests.support.exceptions import Planted
+from tests.support.proxy_outages import SCRIPT, Outage
+from tests.support.proxy_outages import outage as outage
+from tests.support.virtual_cluster import Maker
 
 pytestmark = pytest.mark.extended
 

@@ -3,9 +3,9 @@
 import pytest
 
 from ironkv.errors import UNKNOWN
-from tests.node.virtual import Maker, encode
-from tests.proxy.sockets import End
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.sockets import End
+from tests.support.virtual_cluster import Maker, encode
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 pytestmark = pytest.mark.extended
 

@@ -8,12 +8,12 @@ from ironkv.admin.client.connection import encode
 from ironkv.proxy.handover import AT_ONCE, PAUSE_MAX_S, may_continue
 from ironkv.resp.parser import LARGE_BULK, Parser
 from tests.modules.shards.node.conftest import shards  # noqa: F401
-from tests.modules.shards.node.virtual import Shards
-from tests.node.virtual import Cluster
-from tests.proxy.replacement import Replacement, replace
-from tests.proxy.sharded import RoutingProxy
-from tests.proxy.test_shards import Stage
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.proxy_replacement import Replacement, replace
+from tests.support.proxy_stage import Stage
+from tests.support.sharded_proxy import RoutingProxy
+from tests.support.virtual_cluster import Cluster
+from tests.support.virtual_proxy import Application, VirtualProxy
+from tests.support.virtual_shards import Shards
 
 
 def leader_of(proxy: VirtualProxy) -> str:

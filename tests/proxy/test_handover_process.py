@@ -22,7 +22,10 @@ from ironkv.request_rules.outage import FAILOVER_S
 from ironkv.system.listening import listen_unix
 from ironkv.testing import Server, wait_for
 from ironkv.testing.ports import free_ports
-from tests.proxy.test_restart import Proxies, proxies, pytestmark  # noqa: F401
+from tests.support.proxy_restarts import Proxies
+from tests.support.proxy_restarts import proxies as proxies
+
+pytestmark = [pytest.mark.system, pytest.mark.skipif(not socket_handover.IS_SUPPORTED, reason="needs Linux")]
 
 
 def expect(sock: socket.socket, wire: bytes) -> None:
@@ -33,7 +36,7 @@ def expect(sock: socket.socket, wire: bytes) -> None:
 
 
 @contextlib.contextmanager
-def clients_that_stay(proxies: Proxies) -> Iterator[None]:  # noqa: F811
+def clients_that_stay(proxies: Proxies) -> Iterator[None]:
     """Keep a blocked client, a subscriber, an open transaction and a stream of writes connected."""
     ended = threading.Event()
 
@@ -69,7 +72,7 @@ def clients_that_stay(proxies: Proxies) -> Iterator[None]:  # noqa: F811
 
 
 @pytest.mark.extended
-def test_clients_stay_connected_through_two_replacements(proxies: Proxies) -> None:  # noqa: F811
+def test_clients_stay_connected_through_two_replacements(proxies: Proxies) -> None:
     old = proxies.replace()
     wait_for(proxies.listed, "the proxy runs", pause=0.2)
     with clients_that_stay(proxies):
@@ -80,7 +83,7 @@ def test_clients_stay_connected_through_two_replacements(proxies: Proxies) -> No
 
 
 @pytest.mark.slow
-def test_a_client_of_a_port_that_is_left_out_is_closed(proxies: Proxies) -> None:  # noqa: F811
+def test_a_client_of_a_port_that_is_left_out_is_closed(proxies: Proxies) -> None:
     (port,) = free_ports(1)
     old = proxies.start(f"--fail-fast-port={port}", proxies.server.address)
     wait_for(proxies.listed, "the proxy runs", pause=0.2)
@@ -113,7 +116,7 @@ def test_which_clients_a_new_proxy_would_accept(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_reload_under_systemd(proxies: Proxies) -> None:  # noqa: F811
+def test_a_reload_under_systemd(proxies: Proxies) -> None:
     old = proxies.start_as_service()
     with clients_that_stay(proxies):
         failed = proxies.reload(old.pid, "--failover-timeout=0.5", "127.0.0.1:1")
@@ -130,7 +133,7 @@ def test_a_reload_under_systemd(proxies: Proxies) -> None:  # noqa: F811
     [(b"", "does not take clients"), (b"\0", "does not know the format"), (bytes([FORMAT]), "")],
 )
 def test_a_successor_that_serves_no_client(
-    proxies: Proxies,  # noqa: F811
+    proxies: Proxies,
     capfd: pytest.CaptureFixture[str],
     asks_for: bytes,
     reason: str,
@@ -157,7 +160,7 @@ def test_a_successor_that_serves_no_client(
 @pytest.mark.slow
 @pytest.mark.parametrize("is_stopped", [False, True])
 def test_replaced_proxy_outlasts_an_outage(
-    proxies: Proxies,  # noqa: F811
+    proxies: Proxies,
     is_stopped: bool,
     capfd: pytest.CaptureFixture[str],
 ) -> None:
@@ -189,7 +192,7 @@ def test_replaced_proxy_outlasts_an_outage(
 
 @pytest.mark.slow
 def test_proxy_that_is_replaced_for_another_cluster_does_not_wait_for_its_own(
-    proxies: Proxies,  # noqa: F811
+    proxies: Proxies,
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     old = proxies.start("--failover-timeout=1", proxies.server.address)

@@ -5,17 +5,13 @@ Most tests run through the proxy, at a follower, and at the leader.
 
 import pytest
 
-from ironkv.request_rules.outage import FAILOVER_S, SLOW_COMMIT_S
-from tests.node.virtual import Maker
-from tests.proxy.test_outages import LONG_MS, SCRIPT, Outage, outage  # noqa: F401
-from tests.proxy.virtual import VirtualProxy
-
-# ruff: noqa: F811
+from tests.support.held_writes import HELD_MS, OUTAGE_MS
+from tests.support.proxy_outages import LONG_MS, SCRIPT, Outage
+from tests.support.proxy_outages import outage as outage
+from tests.support.virtual_cluster import Maker
+from tests.support.virtual_proxy import VirtualProxy
 
 pytestmark = pytest.mark.extended
-
-HELD_MS = 1000 * SLOW_COMMIT_S + 300
-OUTAGE_MS = 1000 * FAILOVER_S + 300
 
 
 @pytest.mark.parametrize(

@@ -4,10 +4,10 @@ import pytest
 
 from ironkv.proxy.cluster import leader_tracker
 from ironkv.server import connection
-from tests.node.virtual import Cluster, Maker
-from tests.proxy.replacement import Replacement, replace
-from tests.proxy.sockets import End
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.proxy_replacement import Replacement, replace
+from tests.support.sockets import End
+from tests.support.virtual_cluster import Cluster, Maker
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 JOB = b"j" * 200
 

@@ -10,8 +10,8 @@ from ironkv.admin.client.connection import encode
 from ironkv.proxy.cluster.large_requests import encode_in_pieces
 from ironkv.resp.parser import Parser
 from ironkv.state.commands.table import RejectedName
-from tests.node.virtual import Cluster
-from tests.proxy.virtual import VirtualProxy
+from tests.support.virtual_cluster import Cluster
+from tests.support.virtual_proxy import VirtualProxy
 
 pytestmark = pytest.mark.extended
 

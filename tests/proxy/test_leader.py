@@ -10,9 +10,9 @@ from ironkv.errors import CommandError
 from ironkv.proxy.cluster.known_shards import KnownShards
 from ironkv.proxy.cluster.link import NodeAddress
 from ironkv.state.machine.state_machine import StateMachine
-from tests.node.virtual import Cluster
-from tests.proxy.test_own_cluster import id_of, replace_cluster
-from tests.proxy.virtual import VirtualProxy
+from tests.support.proxy_clusters import answer_as_stranger, id_of, replace_cluster
+from tests.support.virtual_cluster import Cluster
+from tests.support.virtual_proxy import VirtualProxy
 
 pytestmark = pytest.mark.extended
 
@@ -46,22 +46,6 @@ def test_a_stranger_at_the_address_of_a_member_is_ignored(cluster: Cluster, fiel
     assert tracker.leader is not None
     assert tracker.leader.id == "node2"
     assert problem in tracker.problems()
-
-
-def answer_as_stranger(cluster: Cluster, name: str, cluster_id: bytes = b"1") -> None:
-    """Let a node answer as the leader of another cluster in a later term. With the id 0 it is standalone.
-
-    That cluster is a test restore of the known one, so that its origin does not keep the proxy from it.
-    """
-    handlers = cluster.nodes[name].server.loop.handlers
-    answer = handlers["IRONKV|LEADER"]
-
-    def as_a_stranger(*args: Any) -> list[object]:
-        _, _, node, address, members, known, *rest, _ = answer(*args)
-        rest.append([cluster_id, known])
-        return [99, node, node, address, [] if cluster_id == b"0" else members, cluster_id, *rest]
-
-    handlers["IRONKV|LEADER"] = as_a_stranger
 
 
 @pytest.mark.parametrize("seeds", [OF_DIRECTORY, OF_COMMAND_LINE])

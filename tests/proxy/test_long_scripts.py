@@ -6,11 +6,10 @@ Most tests run through the proxy, at a follower, and at the leader.
 import pytest
 
 from ironkv.request_rules.outage import FAILOVER_S
-from tests.node.virtual import Client, Maker
-from tests.proxy.test_outages import SCRIPT, Outage, outage  # noqa: F401
-from tests.proxy.virtual import FAIL_FAST_PORT
-
-# ruff: noqa: F811
+from tests.support.proxy_outages import SCRIPT, Outage
+from tests.support.proxy_outages import outage as outage
+from tests.support.virtual_cluster import Client, Maker
+from tests.support.virtual_proxy import FAIL_FAST_PORT
 
 pytestmark = pytest.mark.extended
 

@@ -4,8 +4,8 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.proxy.client import client_socket
-from tests.node.virtual import Cluster
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.virtual_cluster import Cluster
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 
 @pytest.mark.extended

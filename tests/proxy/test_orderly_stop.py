@@ -1,19 +1,17 @@
 """An orderly stop or a transfer costs no request, at a leader, at a follower and through the proxy."""
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 import pytest
 
-from tests.node.stopping import VirtualStop
-from tests.node.virtual import Client, Cluster, Maker, VirtualNode
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.scripts import LONG_SCRIPT
+from tests.support.stopping import VirtualStop
+from tests.support.virtual_cluster import Client, Cluster, Maker, VirtualNode
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 pytestmark = pytest.mark.extended
 
-LONG_SCRIPT: Final = (
-    "EVAL for--[[]]i=1,3e6--[[]]do--[[]]end;return(redis.call('rpush',KEYS[1],'work')) 1 steps"
-)
 everywhere = pytest.mark.parametrize("place", ["leader", "follower", "proxy"])
 
 

@@ -4,28 +4,9 @@ import pytest
 
 from ironkv.admin.client.connection import Client
 from ironkv.cli.__main__ import main
-from ironkv.storage.origins import Origin
 from ironkv.testing import Cluster
-from tests.proxy.virtual import VirtualProxy
-
-
-def replace_cluster(proxy, name, *origins):
-    """Kill all nodes, and start a new cluster at their addresses, as if restored from `origins`."""
-    cluster = proxy.cluster
-    for node in cluster.names:
-        proxy.kill(node)
-    cluster.wires.clear()
-    cluster.path /= name
-    cluster.name = name
-    cluster.advance(1_000).boot()
-    for node in cluster.nodes.values():
-        node.features.lineage.origins = tuple(Origin(each, 1, 1, 1) for each in origins)
-    cluster.elect()
-    cluster.advance(1_500)
-
-
-def id_of(cluster):
-    return cluster.leader().features.lineage.cluster_id
+from tests.support.proxy_clusters import id_of, replace_cluster
+from tests.support.virtual_proxy import VirtualProxy
 
 
 def is_served(proxy):

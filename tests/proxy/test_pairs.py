@@ -9,16 +9,18 @@ from ironkv.admin.client.connection import encode
 from ironkv.raft.delivery import AWAY_TIMEOUTS
 from ironkv.storage.snapshots import transfer
 from tests.modules.shards.node.conftest import shards  # noqa: F401
-from tests.modules.shards.node.virtual import Shard, Shards
-from tests.node.virtual import Cluster, Maker, VirtualNode
-from tests.proxy.test_fail_fast import DOWN, Site, site  # noqa: F401
-from tests.proxy.test_held_writes import HELD_MS, OUTAGE_MS
-from tests.proxy.test_outages import Outage, outage  # noqa: F401
-from tests.proxy.test_shards import A, B, Stage, codes
-from tests.proxy.virtual import FAIL_FAST_PORT
-from tests.purging import limit_purges
-from tests.replication.test_feature_level import held, hold, levels, upgrade  # noqa: F401
-from tests.versions import NEW, OLD
+from tests.support.feature_levels import held as held
+from tests.support.feature_levels import hold, levels, upgrade
+from tests.support.held_writes import HELD_MS, OUTAGE_MS
+from tests.support.proxy_outages import DOWN, Outage, Site
+from tests.support.proxy_outages import outage as outage
+from tests.support.proxy_outages import site as site
+from tests.support.proxy_stage import A, B, Stage, codes
+from tests.support.purging import limit_purges
+from tests.support.versions import NEW, OLD
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
+from tests.support.virtual_proxy import FAIL_FAST_PORT
+from tests.support.virtual_shards import Shard, Shards
 
 # ruff: noqa: F811
 

@@ -1,16 +1,11 @@
 """`ironkv proxy` as a process, in front of a real node: its ports, TLS and signals."""
 
 import asyncio
-import contextlib
 import signal
 import socket
 import ssl
-import subprocess
 import sys
 import time
-import urllib.error
-import urllib.request
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -28,35 +23,10 @@ from ironkv.proxy.cluster.link_queue import URGENT_MAX, LinkQueues, Urgency
 from ironkv.proxy.program.process import _SocketNetwork
 from ironkv.server.client import QUEUE_BYTES
 from ironkv.system import tls
-from ironkv.testing import TIMEOUT, Cluster, Sections, Server, free_ports, surroundings, wait_for
-from tests.server.test_tls import Authority, node
-from tests.system.name_server import NameServer
-
-
-@contextlib.contextmanager
-def proxy(*words: object) -> Iterator[tuple[subprocess.Popen[str], str]]:
-    """Run a proxy, and yield its process and the URL of its HTTP port once that answers."""
-    [port] = free_ports(1)
-    url = f"http://127.0.0.1:{port}"
-    command = [sys.executable, "-m", "ironkv.cli", "proxy", "--http-port", str(port), *map(str, words)]
-    with subprocess.Popen(command, env=surroundings(), stderr=subprocess.PIPE, text=True) as child:
-        try:
-            wait_for(lambda: child.poll() is not None or get(f"{url}/livez"), "the proxy is live", pause=0.05)
-            yield child, url
-        finally:
-            child.kill()
-
-
-def get(url: str) -> str:
-    """Return the page, or nothing if it is not served."""
-    try:
-        with urllib.request.urlopen(url) as reply:
-            return str(reply.read().decode())
-    except urllib.error.HTTPError as refusal:
-        refusal.close()
-    except urllib.error.URLError, ConnectionError:
-        pass
-    return ""
+from ironkv.testing import TIMEOUT, Cluster, Sections, Server, free_ports, wait_for
+from tests.support.certificates import Authority, node
+from tests.support.name_server import NameServer
+from tests.support.proxy_ports import get, proxy
 
 
 @pytest.mark.system

@@ -9,9 +9,9 @@ from ironkv.admin.diagnosis.findings import Finding, Level
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.errors import CommandError
 from ironkv.proxy import replies
-from tests.node.virtual import Cluster
-from tests.proxy.test_leader import answer_as_stranger
-from tests.proxy.virtual import VirtualProxy
+from tests.support.proxy_clusters import answer_as_stranger
+from tests.support.virtual_cluster import Cluster
+from tests.support.virtual_proxy import VirtualProxy
 
 
 @pytest.fixture

@@ -17,13 +17,13 @@ from ironkv.server.client import Client as NodeClient
 from ironkv.state.commands.table import Args, Command, RejectedName, every, find
 from ironkv.state.slots import slot_of
 from tests.modules.shards.node.conftest import shards  # noqa: F401
-from tests.modules.shards.node.virtual import Shards
-from tests.node.exceptions import Planted
-from tests.node.virtual import Client, Cluster, Maker, VirtualNode, encode
-from tests.proxy.sharded import RoutingProxy
-from tests.proxy.sockets import End
-from tests.proxy.test_shards import CROSS_SLOT, A, Stage
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.exceptions import Planted
+from tests.support.proxy_stage import CROSS_SLOT, A, Stage
+from tests.support.sharded_proxy import RoutingProxy
+from tests.support.sockets import End
+from tests.support.virtual_cluster import Client, Cluster, Maker, VirtualNode, encode
+from tests.support.virtual_proxy import Application, VirtualProxy
+from tests.support.virtual_shards import Shards
 
 pytestmark = pytest.mark.extended
 

@@ -1,7 +1,7 @@
 """A chunk is passed on as it is only if it consists of whole replies, without errors or pushes."""
 
 from ironkv.proxy.client.reply_counter import ReplyCounter
-from tests.resp.test_spans import REPLIES
+from tests.support.resp_replies import REPLIES
 
 
 def test_only_whole_plain_replies_are_counted() -> None:

@@ -7,9 +7,8 @@ import pytest
 
 from ironkv.features.pubsub import subscription_links
 from ironkv.proxy.client.pubsub.subscription_link import SubscriptionLink
-from tests.proxy.test_resuming import link_of, move_to
-from tests.proxy.test_subscriptions import links_at, texts
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.proxy_subscribers import link_of, links_at, move_to, texts
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 pytestmark = pytest.mark.extended
 

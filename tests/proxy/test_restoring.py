@@ -1,21 +1,17 @@
 """A connection is restored as a whole, whatever the next leader refuses for a while or for good."""
 
-import itertools
 from typing import Any
 
 import pytest
 
-from ironkv.features.connection_restore import ConnectionRestore, Restoring
 from ironkv.features.pubsub.subscriptions import SubscriptionLinkState
-from ironkv.features.scripts.busy import BusyScript
 from ironkv.proxy.client import link_setup
 from ironkv.proxy.client.backend import STALLED_S
 from ironkv.proxy.cluster import link_queue
-from ironkv.server.client import Client
-from ironkv.state.commands.table import TABLE, Args
-from tests.node.virtual import Cluster, VirtualNode
-from tests.proxy.test_orderly_stop import LONG_SCRIPT
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.proxy_clusters import make_busy, slow_down_subscribing
+from tests.support.scripts import LONG_SCRIPT
+from tests.support.virtual_cluster import Cluster
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 pytestmark = pytest.mark.extended
 
@@ -24,13 +20,6 @@ def configure(cluster: Cluster, setting: str) -> None:
     """Change a setting of the followers, one of which will be the next leader."""
     for node in cluster.followers():
         assert node.client().ask(f"CONFIG SET {setting}") == [b"OK"]
-
-
-def make_busy(node: VirtualNode) -> BusyScript:
-    gate = BusyScript(TABLE[b"EVAL"], [b"EVAL", b"while true do end", b"0"])
-    gate.refuses = True
-    node.server.clients.close_gate(gate)
-    return gate
 
 
 def soon(app: Application, cluster: Cluster, *commands: str) -> list[Any]:
@@ -562,24 +551,6 @@ def test_many_subscriptions_are_restored(cluster: Cluster, proxy: VirtualProxy, 
     proxy.fail_over()
     assert soon(app, cluster, "PING") == [[b"pong", b""]]
     assert subscription_link_count(cluster) == 1
-
-
-def slow_down_subscribing(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, *seconds: float) -> None:
-    """Let each subscription be a part of its own, for which a node needs each of `seconds` in turn."""
-    delays = itertools.cycle(seconds)
-    run_one = ConnectionRestore._run_one
-    delayed: list[Args] = []
-
-    def run_slowly(self: ConnectionRestore, client: Client, progress: Restoring, args: Args) -> bool:
-        if args[0] != b"subscribe" or any(each is args for each in delayed):
-            return run_one(self, client, progress, args)
-        delayed.append(args)
-        client.suspend(progress)
-        self.group.scheduler.call_later(next(delays), client.resume)
-        return False
-
-    monkeypatch.setattr(ConnectionRestore, "_run_one", run_slowly)
-    monkeypatch.setattr(link_setup, "PART_BYTES", 1)
 
 
 CHANNELS = [f"task-{number}" for number in range(12)]

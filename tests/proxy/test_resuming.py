@@ -11,33 +11,14 @@ from ironkv.replication.members.lineage import Lineage
 from ironkv.server.client import Client
 from ironkv.state.commands.table import Args
 from ironkv.state.keyspace.observers import Cause
-from tests.node.virtual import Cluster, Maker
-from tests.proxy.sockets import End
-from tests.proxy.test_restoring import slow_down_subscribing
-from tests.proxy.test_subscriptions import counts, links_at, notify, texts
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.proxy_clusters import slow_down_subscribing
+from tests.support.proxy_subscribers import counts, link_of, links_at, move_to, notify, publish_unheard, texts
+from tests.support.virtual_cluster import Cluster, Maker
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 pytestmark = pytest.mark.extended
 
 # node2 leads.
-
-
-def link_of(proxy: VirtualProxy) -> End:
-    """Return the proxy's end of its newest subscription link."""
-    return [end for _, end in proxy.ends if isinstance(end.protocol._owner, SubscriptionLink)][-1]
-
-
-def publish_unheard(proxy: VirtualProxy, *requests: str) -> None:
-    """Let the subscription link die silently, and then send requests through the proxy."""
-    link_of(proxy).is_cut = True
-    proxy.client().ask(*requests)
-
-
-def move_to(proxy: VirtualProxy, name: str) -> None:
-    """Kill the leader, and let that node succeed it."""
-    proxy.kill(proxy.cluster.leader().id)
-    proxy.cluster.elect(name)
-    proxy.cluster.advance(300)
 
 
 @pytest.fixture

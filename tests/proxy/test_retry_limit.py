@@ -9,9 +9,9 @@ import pytest
 from ironkv.proxy import replies
 from ironkv.request_rules.retry_limit import NOT_READ, NOT_REPEATED
 from ironkv.resp.proxy_notices import RETRY_CODES
-from tests.node.marks import MARK, Marks
-from tests.node.virtual import Cluster, Maker
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.marks import MARK, Marks
+from tests.support.virtual_cluster import Cluster, Maker
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 pytestmark = pytest.mark.extended
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.proxy.test_subscriptions import counts, links_at
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.proxy_subscribers import counts, links_at
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 pytestmark = pytest.mark.extended
 

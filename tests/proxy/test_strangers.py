@@ -10,8 +10,8 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.state.commands.table import Command, every
-from tests.node.virtual import Client, Cluster, Maker
-from tests.proxy.virtual import VirtualProxy
+from tests.support.virtual_cluster import Client, Cluster, Maker
+from tests.support.virtual_proxy import VirtualProxy
 
 pytestmark = pytest.mark.extended
 

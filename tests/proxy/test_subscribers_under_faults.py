@@ -12,7 +12,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from ironkv.testing import TIMEOUT, Cluster, wait_for
-from tests import leader_loss
+from tests.support import leader_loss
 
 FREEZE = "freeze"
 WAYS = (leader_loss.KILL, FREEZE, leader_loss.SIGTERM)

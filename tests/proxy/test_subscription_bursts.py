@@ -6,8 +6,8 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.proxy.client.pubsub.subscriptions import COMBINED_MAX
-from tests.proxy.test_client_limits import configure
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.proxy_readers import configure
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 pytestmark = pytest.mark.extended
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 
 def runs_after_failover(proxy: VirtualProxy, app: Application) -> bool:

@@ -9,7 +9,7 @@ import pytest
 
 from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.testing import TIMEOUT, Cluster, ShardedCluster, free_ports, wait_for
-from tests.server.test_tls import Authority
+from tests.support.certificates import Authority
 
 pytestmark = pytest.mark.system
 

@@ -11,9 +11,9 @@ from ironkv.raft.config import Overloaded
 from ironkv.state.commands.costs.model import FREE
 from ironkv.state.commands.scripting.effects import EVICT
 from ironkv.state.machine.items import Effects
-from tests.features.scripts.test_scripts import LONG, all_equal, run, send_script
-from tests.node.virtual import Cluster, Maker, VirtualNode
-from tests.replication.test_proposals import Asker
+from tests.support.proposals import Asker
+from tests.support.scripts import LONG, all_equal, run, send_script
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 INCR = "return redis.call('INCR', KEYS[1])"
 

@@ -2,7 +2,7 @@
 
 from heapq import heappop
 
-from tests.node.virtual import Client, Cluster, Maker, VirtualNode
+from tests.support.virtual_cluster import Client, Cluster, Maker, VirtualNode
 
 
 def _busy(make_cluster: Maker) -> tuple[Cluster, VirtualNode, list[Client]]:

@@ -5,11 +5,11 @@ import pytest
 from ironkv.errors import OutOfSpace
 from ironkv.replication.disk import full_disks
 from ironkv.replication.group import LOG_TIMEOUT_MIN_MS
-from tests.node.stopping import VirtualStop
-from tests.node.virtual import Client, Cluster, Maker, VirtualNode
-from tests.proxy.virtual import VirtualProxy
-from tests.replication.test_delivery import LARGE, answer_probes, drop_large_frames
-from tests.replication.test_full_disks import fill_disks, free_disks
+from tests.support.disk_faults import fill_disks, free_disks
+from tests.support.lost_frames import LARGE, answer_probes, drop_large_frames
+from tests.support.stopping import VirtualStop
+from tests.support.virtual_cluster import Client, Cluster, Maker, VirtualNode
+from tests.support.virtual_proxy import VirtualProxy
 
 
 @pytest.fixture

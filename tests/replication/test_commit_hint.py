@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from ironkv.storage.journal import Journal
-from tests.node.virtual import Maker
+from tests.support.virtual_cluster import Maker
 
 
 @pytest.mark.parametrize("size", [1, 3])

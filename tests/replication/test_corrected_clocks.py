@@ -7,8 +7,8 @@ import pytest
 
 from ironkv.replication.wiring import Wiring
 from ironkv.state.commands.table import TABLE, WRITE
-from tests.node.virtual import Cluster, Maker
-from tests.replication.test_time import HOUR, YEAR, off_by, right_now
+from tests.support.virtual_cluster import Cluster, Maker
+from tests.support.wall_clocks import HOUR, YEAR, off_by, right_now
 
 NAMES = ("node1", "node2", "node3")
 DAY = 24 * HOUR

@@ -22,9 +22,10 @@ from ironkv.errors import FatalError
 from ironkv.state.keyspace import slot_codec
 from ironkv.storage import integrity_check
 from ironkv.storage.wal_format import PAGE
-from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.profiles import chosen, scaled
-from tests.replication.test_recovery import TAIL
+from tests.support.disk_faults import Files, files_of
+from tests.support.recovery import TAIL
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 FLIPS = scaled(int(os.environ.get("IRONKV_EXAMPLES", "40")) // 10, in_ci=1)
 """Number of random bits that are flipped in each file, one at a time."""
@@ -35,8 +36,6 @@ FILES = (
     "LOCK", "identity", "recent", MARK, WAL, "journal/data.mdb", "journal/lock.mdb",
     "snapshots/data.mdb", "snapshots/lock.mdb",
 )  # fmt: skip
-Files = dict[str, bytes]
-"""Contents of a directory by relative path."""
 
 
 class Promises(NamedTuple):
@@ -69,10 +68,6 @@ class History:
         for name, content in files.items():
             (self.path / name).parent.mkdir(0o700, parents=True, exist_ok=True)
             (self.path / name).write_bytes(content)
-
-
-def files_of(path: Path) -> Files:
-    return {str(file.relative_to(path)): file.read_bytes() for file in path.rglob("*") if file.is_file()}
 
 
 def promises_of(node: VirtualNode) -> Promises:

@@ -9,7 +9,7 @@ from ironkv.cli.__main__ import main
 from ironkv.errors import FatalError
 from ironkv.storage.journal import DiskFull
 from ironkv.testing import Server, wait_for
-from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 REFUSAL = "MISCONF the node's files were deleted or moved"
 

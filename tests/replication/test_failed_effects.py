@@ -11,11 +11,11 @@ from ironkv.replication.divergence.comparison import SUSPECT_MS
 from ironkv.state.commands.lists import lists
 from ironkv.state.commands.scripting.redis_call import Context
 from ironkv.state.keyspace.database import Database
-from tests import versions
-from tests.features.scripts.test_scripts import run, send_script
-from tests.node.exceptions import Planted
-from tests.node.virtual import Cluster, Maker
-from tests.replication.test_comparison import LOADING, assert_equal, founded, plant, until
+from tests.support import versions
+from tests.support.differing_replicas import LOADING, assert_equal, founded, plant, until
+from tests.support.exceptions import Planted
+from tests.support.scripts import run, send_script
+from tests.support.virtual_cluster import Cluster, Maker
 
 pytestmark = pytest.mark.extended
 

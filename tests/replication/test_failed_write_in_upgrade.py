@@ -8,11 +8,11 @@ from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.state.commands.lists import lists
 from ironkv.state.keyspace.database import Database
-from tests import versions
 from tests.guides.sections import sections_of
-from tests.node.exceptions import Planted
-from tests.node.virtual import Maker
-from tests.replication.test_comparison import founded
+from tests.support import versions
+from tests.support.differing_replicas import founded
+from tests.support.exceptions import Planted
+from tests.support.virtual_cluster import Maker
 
 pytestmark = pytest.mark.extended
 

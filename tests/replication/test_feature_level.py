@@ -5,23 +5,11 @@ import pytest
 from ironkv.errors import FatalError
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
-from ironkv.state.tables import feature_level
 from ironkv.state.tables.feature_level import INITIAL
-from tests.node.virtual import Cluster, Maker, VirtualNode
-from tests.versions import NEW, OLD, as_version
-
-
-def upgrade(cluster: Cluster, *names: str) -> None:
-    """Restart nodes with the next version."""
-    for name in names:
-        cluster.levels[name] = NEW
-        if name in cluster.nodes:
-            cluster.crash(name)
-        cluster.boot(name).advance(1_000)
-
-
-def levels(cluster: Cluster) -> set[int]:
-    return {node.keyspace.feature_level for node in cluster.nodes.values()}
+from tests.support.feature_levels import held as held
+from tests.support.feature_levels import hold, levels, upgrade
+from tests.support.versions import NEW, OLD, as_version
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 
 def mark(node: VirtualNode) -> str:
@@ -156,25 +144,9 @@ def test_no_acl_rule_names_a_command_before_all_nodes_know_it(make_cluster: Make
 # -- holding the level
 
 
-def hold(cluster: Cluster, name: str, value: str) -> None:
-    assert cluster.nodes[name].client().ask(f"CONFIG SET cluster.hold_feature_level {value}") == [b"OK"]
-
-
 def holders(cluster: Cluster) -> list[str]:
     reports = {name: node.client().ask("INFO raft")[0] for name, node in cluster.nodes.items()}
     return [name for name, report in reports.items() if b"raft_holds_feature_level:1" in report]
-
-
-@pytest.fixture
-def held(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> Cluster:
-    """Return a cluster whose nodes are all upgraded, and in which only node3 holds the level."""
-    monkeypatch.setattr(feature_level, "OLDEST_PEER", OLD)
-    cluster = make_cluster().boot()
-    assert cluster.elect("node1").client().ask("SET a x") == [b"OK"]
-    upgrade(cluster, "node3")
-    hold(cluster, "node3", "yes")
-    upgrade(cluster, "node1", "node2")
-    return cluster
 
 
 @pytest.mark.parametrize("last_leader", ["node1", "node3"])

@@ -13,25 +13,8 @@ from ironkv.raft.messages import CANDIDATE, Entry, EntryKind, Persist, WriteId
 from ironkv.storage import disk_space
 from ironkv.storage.journal import Journal
 from ironkv.storage.snapshots import transfer
-from tests.node.virtual import Cluster, Maker, VirtualNode
-
-
-def fill_disks(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, *, restart: bool) -> None:
-    monkeypatch.setattr(disk_space, "free_bytes", lambda path: 0)
-    cluster.automatic_disk = False
-    if restart:
-        for name in cluster.names:
-            cluster.crash(name)
-        cluster.boot()
-    for node in cluster.nodes.values():
-        node.persistence.writer.full = True
-    cluster.advance(1_500)
-
-
-def free_disks(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(disk_space, "free_bytes", lambda path: 1 << 40)
-    cluster.automatic_disk = True
-    cluster.advance(2_000)
+from tests.support.disk_faults import fill_disks, free_disks
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 
 @pytest.mark.parametrize("restart", [False, True])

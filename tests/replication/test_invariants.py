@@ -33,9 +33,9 @@ from ironkv.storage import journal as journal_module
 from ironkv.storage.io_thread import Done
 from ironkv.storage.journal import DiskFull, Journal
 from ironkv.storage.snapshots.store import Damaged, Manifest, SnapshotStore
-from tests.node.virtual import Cluster, Maker, VirtualNode
-from tests.raft.test_core import THREE, alone, follower
-from tests.storage.test_journal import MAP, entries, held, persist
+from tests.support.journals import MAP, entries, held, persist
+from tests.support.raft_cores import THREE, alone, follower
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 # -- the Raft core
 

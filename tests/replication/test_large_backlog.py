@@ -3,7 +3,7 @@
 import pytest
 
 from ironkv.replication import driver
-from tests.node.virtual import Maker
+from tests.support.virtual_cluster import Maker
 
 
 def test_the_event_loop_runs_between_large_entries(

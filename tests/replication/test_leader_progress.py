@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.node.virtual import Cluster, VirtualNode
 from tests.server.long_reads import slow_down
+from tests.support.virtual_cluster import Cluster, VirtualNode
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from ironkv.system import clock
-from tests.node.virtual import Client, Cluster, Maker
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 
 def fresh_or_refused(reply: Any, recovering: bytes) -> bool:

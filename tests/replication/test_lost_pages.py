@@ -10,8 +10,8 @@ import lmdb
 import pytest
 
 from ironkv.storage import lmdb_pages
-from tests.node.virtual import Maker
-from tests.replication.test_scrubbing import records_of, saved
+from tests.support.disk_faults import records_of, saved
+from tests.support.virtual_cluster import Maker
 
 PAGE = os.sysconf("SC_PAGE_SIZE")
 

@@ -6,7 +6,7 @@ from ironkv.errors import FatalError
 from ironkv.node.join import check_duplicate_id
 from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.reply_future import ReplyFuture
-from tests.node.virtual import Maker, VirtualNode
+from tests.support.virtual_cluster import Maker, VirtualNode
 
 
 def forward(follower: VirtualNode, request: str) -> list[Reply]:

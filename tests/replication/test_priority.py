@@ -3,7 +3,7 @@
 import pytest
 
 from ironkv.replication.leadership import automatic_transfer
-from tests.node.virtual import Cluster, Maker
+from tests.support.virtual_cluster import Cluster, Maker
 
 STABLE_MS = 1_500.0
 SOON_MS = STABLE_MS + 1_000

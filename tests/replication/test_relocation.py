@@ -10,7 +10,7 @@ from ironkv.config.settings import Settings
 from ironkv.node.address_check import AddressCheck
 from ironkv.raft.configuration import Address, Configuration
 from ironkv.replication.members.address_book import AddressBook
-from tests.node.virtual import Maker
+from tests.support.virtual_cluster import Maker
 
 OLD = "10.0.0.1"
 

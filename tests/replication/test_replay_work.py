@@ -3,7 +3,7 @@
 import pytest
 
 from ironkv.state.keyspace.keyspace import Keyspace
-from tests.node.virtual import Maker
+from tests.support.virtual_cluster import Maker
 
 
 @pytest.mark.parametrize("restarts", [False, True])

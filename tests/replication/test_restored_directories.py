@@ -10,8 +10,8 @@ from ironkv.errors import FatalError
 from ironkv.raft.messages import BATCH
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
-from tests.node.virtual import WALL_MS, Cluster, Maker
-from tests.versions import NEW
+from tests.support.versions import NEW
+from tests.support.virtual_cluster import WALL_MS, Cluster, Maker
 
 
 def _restore(cluster: Cluster, run: str, index: int, names: Iterable[str] = ()) -> None:

@@ -3,7 +3,6 @@
 import mmap
 import os
 import random
-from pathlib import Path
 from unittest import mock
 
 import pytest
@@ -15,35 +14,9 @@ from ironkv.state.keyspace import slot_codec
 from ironkv.storage import codec
 from ironkv.storage.snapshots import store
 from ironkv.storage.wal_format import PAGE, START
-from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.profiles import scaled
-
-KEYS = 40
-NO_TAIL = {"trailing_log_entries": 0, "trailing_log_bytes": 0}
-TERM_AT = 6
-"""Offset of the term in an entry's record."""
-
-
-def flip(file: Path, at: int, bit: int = 0) -> None:
-    with file.open("r+b", buffering=0) as opened:
-        byte = os.pread(opened.fileno(), 1, at)[0]
-        os.pwrite(opened.fileno(), bytes([byte ^ 1 << bit]), at)
-
-
-def flip_in(file: Path, content: bytes, offset: int = -1, bit: int = 0) -> None:
-    """Flip a bit wherever a file has this content. LMDB keeps old copies of pages."""
-    data = file.read_bytes()
-    at = data.index(content)
-    while at >= 0:
-        flip(file, at + offset % len(content), bit)
-        at = data.find(content, at + 1)
-
-
-def records_of(node: VirtualNode, table: str) -> tuple[Path, list[tuple[bytes, bytes]]]:
-    """Return the file of an LMDB table, and its records."""
-    owner = node.journal if table in ("entries", "node") else node.persistence.snapshots
-    with owner._env.begin(db=getattr(owner, f"_{table}")) as txn:
-        return owner.path / "data.mdb", list(txn.cursor())
+from tests.support.disk_faults import KEYS, NO_TAIL, TERM_AT, fill, flip, flip_in, records_of, save, saved
+from tests.support.virtual_cluster import Maker, VirtualNode
 
 
 def damage_snapshot(node: VirtualNode) -> None:
@@ -55,30 +28,6 @@ def damage_entry(node: VirtualNode, index: int, offset: int = -1) -> None:
     node.persistence.writer._trim()  # moves all entries to LMDB
     file, records = records_of(node, "entries")
     flip_in(file, dict(records)[codec.key_of(index)], offset)
-
-
-def fill(cluster: Cluster, prefix: str = "key") -> None:
-    client = cluster.leader().client()
-    for number in range(KEYS):
-        client.ask(f"SET {prefix}{number} value{number}")
-    cluster.advance(200)
-
-
-def save(node: VirtualNode) -> object:
-    client = node.client().send("SAVE")
-    for _ in range(50):
-        node.cluster.advance(100)
-        if replies := client.take():
-            return replies[0]
-    raise AssertionError("SAVE has no reply")
-
-
-def saved(cluster: Cluster, name: str = "node1") -> VirtualNode:
-    """Start a cluster that node1 leads, and return a node whose snapshot has all keys."""
-    cluster.boot().elect("node1")
-    fill(cluster)
-    assert save(cluster.nodes[name]) == b"OK"
-    return cluster.nodes[name]
 
 
 def scrub(node: VirtualNode) -> None:

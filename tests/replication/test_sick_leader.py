@@ -4,7 +4,7 @@ import pytest
 
 from ironkv.replication.leadership import automatic_transfer
 from ironkv.storage import disk_space
-from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 pytestmark = pytest.mark.extended
 

@@ -11,7 +11,7 @@ from ironkv.replication.divergence.skip_check import SkipCheck
 from ironkv.storage.codec import checksum_of
 from ironkv.storage.journal import Journal
 from ironkv.storage.skips import Skip, read_skips, record_skip
-from tests.node.virtual import Cluster, Maker
+from tests.support.virtual_cluster import Cluster, Maker
 
 TRIMMED = {"trailing_log_entries": 0, "trailing_log_bytes": 0}
 

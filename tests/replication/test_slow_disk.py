@@ -1,26 +1,13 @@
 """Slow disks: only the leader's, or those of all nodes."""
 
-from collections.abc import Callable
 from random import Random
 
 import pytest
 
-from ironkv.raft.messages import Persist
 from ironkv.replication.driver import WRITTEN_LATER_BYTES, WRITTEN_LATER_MAX
 from ironkv.replication.group import LOG_TIMEOUT_MIN_MS
-from tests.node.virtual import Cluster, Maker, VirtualNode
-
-
-def slow_down(cluster: Cluster, sync_ms: Callable[[VirtualNode], float]) -> None:
-    """Let each journal write that begins from now on take the time that `sync_ms` returns for its node."""
-    cluster.automatic_disk = False
-    for node in cluster.nodes.values():
-
-        def persist(persist: Persist, node: VirtualNode = node) -> None:
-            node.persist(persist)
-            cluster.at(sync_ms(node), lambda: node.id in cluster.nodes and node.finish())
-
-        node.group.wiring.persist = persist  # type: ignore[method-assign]
+from tests.support.disk_faults import slow_down
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 
 def ms_until_elected(cluster: Cluster, limit_ms: float) -> float:

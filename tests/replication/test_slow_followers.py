@@ -7,7 +7,7 @@ import pytest
 
 from ironkv.raft.config import RaftConfig
 from ironkv.storage import wal
-from tests.node.virtual import Maker
+from tests.support.virtual_cluster import Maker
 
 
 @pytest.mark.slow

@@ -4,7 +4,7 @@ import pytest
 
 from ironkv.admin.client.connection import info, maps
 from ironkv.raft.configuration import Configuration
-from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 FAR = "node4"
 ADD = f"RAFT ADD {FAR} 10.0.0.1 7003 8003"

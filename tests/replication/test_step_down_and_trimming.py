@@ -17,10 +17,10 @@ from ironkv.state.commands.costs.model import FREE
 from ironkv.state.machine import entry_codec
 from ironkv.storage.snapshots.policy import SnapshotPolicy
 from ironkv.storage.snapshots.store import Manifest
-from tests.node.exceptions import never_fails
-from tests.node.virtual import Maker
-from tests.replication.test_proposals import NOT_READ, LogOf
-from tests.versions import new_machine
+from tests.support.exceptions import never_fails
+from tests.support.proposals import NOT_READ, LogOf
+from tests.support.versions import new_machine
+from tests.support.virtual_cluster import Maker
 
 
 def test_a_write_in_flight_at_step_down_is_answered(make_cluster: Maker) -> None:

@@ -4,21 +4,10 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.system.clock import SLOW_RATE
-from tests.node.virtual import STARTED_MS, WALL_MS, Cluster, Maker, VirtualNode
+from tests.support.virtual_cluster import Cluster, Maker
+from tests.support.wall_clocks import HOUR, YEAR, off_by, right_now
 
 pytestmark = pytest.mark.extended
-
-HOUR = 3600 * 1000.0
-YEAR = 365 * 24 * HOUR
-
-
-def right_now(cluster: Cluster) -> float:
-    return WALL_MS + cluster.now - STARTED_MS
-
-
-def off_by(node: VirtualNode) -> float:
-    """Return the error of a node's cluster time in ms."""
-    return abs(node.group.time.now_ms(node.cluster.now) - right_now(node.cluster))
 
 
 def test_ttl_is_the_same_on_a_follower_whose_clock_is_ahead(make_cluster: Maker) -> None:

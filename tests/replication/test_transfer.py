@@ -19,7 +19,7 @@ from ironkv.storage.io_thread import Done
 from ironkv.storage.snapshots import transfer
 from ironkv.storage.snapshots.store import Damaged, Manifest, Record, SnapshotStore
 from ironkv.storage.snapshots.transfer import FETCH, OFFER, RECORDS, SnapshotReceiver, SnapshotSender
-from tests.storage.snapshots.test_snapshots import Disk
+from tests.support.snapshot_disk import Disk
 
 pytestmark = pytest.mark.extended
 

@@ -3,7 +3,6 @@
 import json
 import os
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -11,11 +10,11 @@ from ironkv.admin.diagnosis.findings import Finding, Level
 from ironkv.cli.__main__ import main
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.modules.migration.state.switch import SCAN_MARK
-from ironkv.storage import disk_space, kept_flush
+from ironkv.storage import kept_flush
 from ironkv.web.findings import verdict_of
-from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.support.disk_faults import NO_TAIL, simulate_disk
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
-NO_TAIL = {"trailing_log_bytes": 0, "trailing_log_entries": 0}
 HOUR_MS = 3_600_000
 
 
@@ -254,13 +253,3 @@ def test_the_point_gives_way_before_the_journal_outgrows_its_share(
         assert usage.journal_used <= usage.journal_share
     assert not can_undo(node, index)
     assert f"flush at entry {index} is no longer kept: the disk needs the space" in caplog.text
-
-
-def simulate_disk(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
-    """Let each data directory be alone on a disk of `size` bytes, apart from its write-ahead log."""
-
-    def space(path: Path) -> SimpleNamespace:
-        used = sum(file.stat().st_size for file in path.glob("*/data.mdb"))
-        return SimpleNamespace(f_frsize=1, f_blocks=size, f_bavail=max(size - used, 0))
-
-    monkeypatch.setattr(disk_space, "_space", space)

@@ -10,7 +10,7 @@ from ironkv.admin.client.connection import maps
 from ironkv.replication.members import membership
 from ironkv.replication.peers import wire
 from ironkv.testing import Cluster, free_ports, wait_for
-from tests.proxy.virtual import VirtualProxy
+from tests.support.virtual_proxy import VirtualProxy
 
 NOTHING_CHANGED = f"-{membership.WITHDRAWN}"
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.features.scripts.test_scripts import send_script
-from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.support.scripts import send_script
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 
 @pytest.mark.parametrize("command", ["BGSAVE", "BGREWRITEAOF"])

@@ -13,8 +13,8 @@ from ironkv.replication.writes import write_pacing
 from ironkv.storage import disk_space
 from ironkv.storage.io_thread import Done
 from ironkv.storage.snapshots import encoder
-from tests.node.virtual import Maker, VirtualNode
-from tests.replication.test_undo_point import NO_TAIL, simulate_disk
+from tests.support.disk_faults import NO_TAIL, simulate_disk
+from tests.support.virtual_cluster import Maker, VirtualNode
 
 pytestmark = pytest.mark.slow
 

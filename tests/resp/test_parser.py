@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ironkv.resp.parser import GETS, SINGLE, Exact, Parser, ProtocolError, Request
-from tests.server.test_call_counts import calls_in
+from tests.support.call_counts import calls_in
 
 
 def wire(*args: bytes) -> bytes:

@@ -11,7 +11,7 @@ from ironkv.state.slots import slot_of
 from ironkv.state.types.packing import PackedValue
 from ironkv.state.types.value_types import copied, type_of
 from ironkv.state.types.values import Value
-from tests.versions import OLD
+from tests.support.versions import OLD
 
 NOW_MS: Final = 1_800_000_000_000
 LARGE: Final = 5_000

@@ -11,9 +11,9 @@ from typing import Final
 from ironkv.admin.client.connection import encode
 from ironkv.errors import MACHINE_IS_FULL
 from ironkv.state.commands.table import WRITE, Args, Command
-from tests.node.virtual import Client, Maker, clusters
 from tests.rows import data
 from tests.rows.requests import LIBRARY
+from tests.support.virtual_cluster import Client, Maker, clusters
 
 TRIED_BYTES: Final = 16 << 20
 """Room that the node has for one write."""

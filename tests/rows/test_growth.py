@@ -15,7 +15,7 @@ from tests.profiles import scaled
 from tests.rows import direct
 from tests.rows.data import NOW_MS, SMALL, Data
 from tests.rows.requests import shown
-from tests.rows.test_images import hostile
+from tests.support.hostile_requests import hostile
 
 
 @pytest.fixture(scope="module")

@@ -20,7 +20,7 @@ from msgspec.structs import astuple
 from ironkv.errors import CommandError
 from ironkv.state.commands import registry  # noqa: F401  (fills the table)
 from ironkv.state.commands.named_keys import keys_of
-from ironkv.state.commands.table import WRITE, Args, Command, every
+from ironkv.state.commands.table import WRITE, every
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import GroupDigest, decode_slot, encode_detached
 from ironkv.state.rdb import payload
@@ -34,7 +34,8 @@ from ironkv.state.types.write_limits import WriteLimits
 from tests.profiles import scaled
 from tests.rows import direct
 from tests.rows.data import LARGE, NOW_MS, SMALL, Data
-from tests.rows.requests import Requests, shown
+from tests.rows.requests import shown
+from tests.support.hostile_requests import hostile
 
 IMAGE_FACTOR: Final = 5
 """Bytes of an image for each byte of memory. Pending entries with the longest name need most."""
@@ -49,8 +50,6 @@ NS_FOR_BYTE: Final = 200
 SPARE_BYTES: Final = 4_000
 """Memory that counts in addition to that of the values, for the costs that do not depend on them."""
 
-NAME_BYTES: Final = 1_024
-"""Length of a long name. An image repeats that of a consumer for each of its pending entries."""
 
 LIMITS: Final = WriteLimits()
 Values = dict[bytes, Value]
@@ -74,17 +73,6 @@ def memory_of(values: Values) -> int:
         if type(each) is PackedValue
     )
     return SPARE_BYTES + saved + sum(map(sys.getsizeof, seen.values()))
-
-
-def hostile(row: Command, data: Data, drawn: int) -> Iterator[Args]:
-    """Yield generated requests, and a short one with a long string in place of each argument."""
-    requests = Requests(row, data, 0)
-    short = [args for args in requests.ordinary() if len(args) < 12]
-    yield from short
-    yield from requests.drawn(drawn)
-    for args in short[:1]:
-        for at in range(row.name.count("|") + 1, len(args)):
-            yield [*args[:at], b"n" * NAME_BYTES, *args[at + 1 :]]
 
 
 def results(data: Data, drawn: int) -> Iterator[tuple[str, Values]]:

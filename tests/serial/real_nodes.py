@@ -15,13 +15,13 @@ from ironkv.admin.client.connection import encode
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.state.tables.feature_level import LEVEL
 from ironkv.testing import Cluster, Node, free_ports, wait_for
-from tests import leader_loss
 from tests.serial import replay
 from tests.serial.grammar import Args
 from tests.serial.operations import Operation, Outcome, Session
 from tests.serial.workload import Workload
 from tests.sim.checks import must
 from tests.state.commands.wire import ErrorReply
+from tests.support import leader_loss
 
 CLIENTS: Final = 6
 TIMEOUT_S: Final = 30.0

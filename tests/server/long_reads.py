@@ -13,7 +13,7 @@ from ironkv.interruption import reader_of
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.keyspace.draft import DraftDatabase
 from ironkv.state.keyspace.keyspace import Database
-from tests.node.virtual import OpenNode
+from tests.support.virtual_cluster import OpenNode
 
 ENDED = "-ERR read aborted"
 OUT_OF_MEMORY = "OOM the node has too little free memory for this read"

@@ -5,7 +5,7 @@ import pytest
 from ironkv.resp.replies import Reply
 from ironkv.state.commands.table import TABLE, Args
 from ironkv.state.keyspace.keyspace import Database
-from tests.node.virtual import VirtualNode
+from tests.support.virtual_cluster import VirtualNode
 
 ENDED = "-ERR write aborted"
 

@@ -4,20 +4,15 @@ Processor time varies by more than 15 % between runs on a shared machine, while 
 It tells most of the cost: each call touches code and data that are rarely in the processor's caches.
 """
 
-import sys
-from collections.abc import Callable
-from pathlib import Path
 from random import Random
-from types import CodeType, FrameType
-from typing import Any
 
 import pytest
 
-import ironkv
 from bench import workloads
 from bench.driver import Chunk, chunk_of
 from tests.node.conftest import Maker
-from tests.node.virtual import Client, Cluster
+from tests.support.call_counts import calls_in
+from tests.support.virtual_cluster import Client, Cluster
 
 CALLS = {"SET, one client": 344, "SET, 50 clients": 24.4, "GET, one client": 14, "EVAL, 50 clients": 126}
 """Calls per request on all three nodes. Update them when a change is worth its cost, or saves some."""
@@ -30,28 +25,6 @@ APPLICATIONS = {
 }  # fmt: skip
 """Calls per operation of multiplexing clients, on a single node."""
 GROWTH = 1.15
-PACKAGE = str(Path(ironkv.__file__).parent)
-
-
-def calls_in(work: Callable[[], object]) -> int:
-    """Return the number of IronKV's function calls in `work`."""
-    count = 0
-    known: dict[CodeType, bool] = {}
-
-    def notice(frame: FrameType, event: str, _: Any) -> None:
-        nonlocal count
-        if event == "call":
-            code = frame.f_code
-            if code not in known:
-                known[code] = code.co_filename.startswith(PACKAGE)
-            count += known[code]
-
-    sys.setprofile(notice)
-    try:
-        work()
-    finally:
-        sys.setprofile(None)
-    return count
 
 
 def send(cluster: Cluster, clients: list[Client], request: str) -> None:

@@ -9,7 +9,7 @@ from ironkv.server.command_stats import CommandStats
 from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.commands.table import TABLE
 from ironkv.system import clock
-from tests.node.virtual import Client, Maker
+from tests.support.virtual_cluster import Client, Maker
 
 MS = 1_000_000
 

@@ -11,7 +11,7 @@ from ironkv.state.keyspace.decoded_payloads import Decoding
 from ironkv.state.rdb import payload
 from ironkv.state.tables import encoding_limits
 from ironkv.state.types.definitions import stream_type
-from tests.node.virtual import Client, Cluster, Maker
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 WORDS = [f"{number:030}" for number in range(1_000)]
 VALUES = {

@@ -23,10 +23,10 @@ from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.applier import Applier
 from ironkv.state.types.streams import Stream
 from ironkv.system.threads import interrupt_thread, take_interruption
-from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.profiles import in_turn
 from tests.server.slow_writes import ENDED, make_costly
 from tests.server.tried_requests import tried_requests
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 MB = 1 << 20
 INNOCENT = [b"LPUSH", b"innocent", b"x"]

@@ -17,7 +17,8 @@ from ironkv.replication.peers import channel
 from ironkv.resp import replies
 from ironkv.state.commands.table import TABLE
 from ironkv.state.machine import entry_codec
-from tests.node.exceptions import (
+from tests.profiles import chosen
+from tests.support.exceptions import (
     Countdown,
     Planted,
     PlantedMemoryError,
@@ -25,8 +26,7 @@ from tests.node.exceptions import (
     raising,
     raising_in_marked_requests,
 )
-from tests.node.virtual import Client, Cluster, Maker
-from tests.profiles import chosen
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 INTERNAL = "-ERR internal error, see the node's log"
 NO_MEMORY = "-OOM the node has too little free memory for this request"

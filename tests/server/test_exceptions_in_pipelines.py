@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from tests.node.exceptions import ExecutorCountdown, Planted, marked, raising_in_marked_requests
-from tests.node.virtual import Cluster, Maker
 from tests.profiles import chosen
+from tests.support.exceptions import ExecutorCountdown, Planted, marked, raising_in_marked_requests
+from tests.support.virtual_cluster import Cluster, Maker
 
 INTERNAL = "-ERR internal error, see the node's log"
 

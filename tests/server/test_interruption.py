@@ -24,9 +24,10 @@ from ironkv.state.keyspace.accesses import AccessFrequencies
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.storage.snapshots.capture import Capture
-from tests.node.virtual import Client, Cluster, VirtualNode
 from tests.profiles import in_turn
 from tests.server.long_reads import at_each_step, is_ended, signal
+from tests.support.interruptions import Ended, Wait
+from tests.support.virtual_cluster import Client, Cluster, VirtualNode
 
 KEYS = tuple(b"string counter hash expiring list set numbers zset geo stream json bloom".split())
 HEADS = ("", "KEY", "KEY KEY", "2 KEY KEY", "2 KEY other", "KEY other", "STREAMS KEY")
@@ -132,29 +133,6 @@ def test_each_read_has_a_request() -> None:
 # -- no mark is missing
 
 COUNT = 1_200
-
-
-class Wait:
-    """Steps for which an interruption of a read would have to wait."""
-
-    def __init__(self) -> None:
-        self.longest = (0, "")
-        """The most steps, and the function that has taken them."""
-        self._steps = 0
-        self._frame: FrameType | None = None
-        self._unfinished: FrameType | None = None
-
-    def step(self, frame: FrameType, event: str) -> None:
-        if event == "call" or frame is not self._frame:
-            self._frame = frame
-            self._unfinished = unfinished_frame(frame)
-        if self._unfinished is None:
-            return
-        if event == "call" and self._unfinished is frame:  # also a generator that continues after a yield
-            self._steps = 0
-        self._steps += 1
-        if self._steps > self.longest[0]:
-            self.longest = self._steps, self._unfinished.f_code.co_qualname
 
 
 @pytest.mark.slow
@@ -291,10 +269,6 @@ def test_an_interrupted_read_changes_no_digest_snapshot_or_later_reply(
 
 
 # -- the rule itself
-
-
-class Ended(BaseException):
-    pass
 
 
 def test_code_without_a_mark_finishes_before_the_interruption() -> None:

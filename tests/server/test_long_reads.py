@@ -20,7 +20,6 @@ from ironkv.state.commands.table import TABLE
 from ironkv.state.keyspace.database import Database
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.system import clock
-from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 from tests.server.long_reads import (
     READ_LIMIT_S,
     at_each_lookup,
@@ -30,6 +29,7 @@ from tests.server.long_reads import (
     signal,
     slow_down,
 )
+from tests.support.virtual_cluster import Client, Cluster, Maker, VirtualNode
 
 pytestmark = pytest.mark.extended
 

@@ -22,11 +22,11 @@ from ironkv.state.slots import slot_of
 from ironkv.state.types.hyperloglog import DENSE_SIZE, EMPTY, HEADER, REGISTERS
 from ironkv.state.types.long_strings import LONG_BYTES, PAGE_BYTES, EditedString
 from ironkv.storage.snapshots.capture import Capture
-from tests.node.virtual import Maker
 from tests.rows import direct
 from tests.rows.data import NOW_MS, Data
 from tests.rows.requests import Requests, shown
 from tests.state.commands.local import Local
+from tests.support.virtual_cluster import Maker
 
 MB = 1 << 20
 SCRIPT = "EVAL redis.call('setbit','k',ARGV[1],1) 0 "

@@ -18,8 +18,8 @@ from ironkv.replication.writes import proposals
 from ironkv.server.admission import ENTRY_WORK_NS
 from ironkv.state.commands.patterns import CACHED_BYTES, matcher
 from ironkv.state.machine import entry_codec
-from tests.node.virtual import Cluster, Maker, VirtualNode
-from tests.server.test_call_counts import calls_in
+from tests.support.call_counts import calls_in
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 MB = 1 << 20
 HOLDING = {

@@ -13,8 +13,8 @@ from ironkv.state.commands.costs.model import UNPACKED_BYTES
 from ironkv.state.commands.costs.write_meter import WriteMeter
 from ironkv.state.commands.scripting import redis_call
 from ironkv.state.types.packing import ELEMENTS_MAX
-from tests.node.virtual import Maker, VirtualNode
 from tests.server.slow_writes import make_costly
+from tests.support.virtual_cluster import Maker, VirtualNode
 
 LIMIT_MS = 20
 

@@ -10,8 +10,8 @@ from ironkv.resp import replies
 from ironkv.state.commands import missing_keys
 from ironkv.state.commands.table import TABLE
 from ironkv.state.machine.state_machine import StateMachine
-from tests.node.virtual import Cluster, Maker
-from tests.proxy.virtual import VirtualProxy
+from tests.support.virtual_cluster import Cluster, Maker
+from tests.support.virtual_proxy import VirtualProxy
 
 ON_MISSING_KEYS = [
     "LPOP a", "RPOP a", "LPOP a 2", "RPOP a 0", "SPOP a", "SPOP a 2", "ZPOPMIN a", "ZPOPMAX a", "ZPOPMIN a 2",

@@ -3,8 +3,8 @@
 import pytest
 
 from ironkv.state.commands.table import TABLE
-from tests.node.exceptions import Planted
-from tests.node.virtual import Client, Cluster, Maker
+from tests.support.exceptions import Planted
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 UNAVAILABLE = "-CLUSTERDOWN no leader is known"
 

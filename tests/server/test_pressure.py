@@ -11,8 +11,8 @@ from ironkv.admin.client.connection import encode
 from ironkv.features.limits.timeouts import close_idle
 from ironkv.server.client import OUT_SLICE, PENDING_MAX, QUEUE_BYTES
 from ironkv.server.connection import Connection
-from tests.node.virtual import Client, Cluster, Maker
 from tests.profiles import scaled
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 pytestmark = pytest.mark.extended
 

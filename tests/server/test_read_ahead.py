@@ -7,7 +7,7 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.features.limits.spared_replies import PATIENCE_S
 from ironkv.server import read_ahead
-from tests.node.virtual import Client, Cluster, Maker
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 pytestmark = pytest.mark.extended
 

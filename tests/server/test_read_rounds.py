@@ -3,7 +3,7 @@
 import pytest
 
 from ironkv.replication.reads.read_index import GATHER_FROM, GATHER_S
-from tests.node.virtual import Client, Cluster, Maker, VirtualNode
+from tests.support.virtual_cluster import Client, Cluster, Maker, VirtualNode
 
 NOTHING_TO_LOG = ["GET a", "RPOP a", "SET held you NX", "BRPOP a 0.001"]
 

@@ -2,7 +2,7 @@
 
 from ironkv.state.rdb.formats import listpack, writer
 from ironkv.state.rdb.formats.checksum import crc64
-from tests.node.virtual import Maker
+from tests.support.virtual_cluster import Maker
 
 
 def stream_of(elements: bytes) -> bytes:

@@ -10,8 +10,8 @@ from ironkv.server.extension_point import SecondOwner
 from ironkv.server.feature import Feature
 from ironkv.server.states import Executor
 from ironkv.state.commands.table import Args, Command
-from tests.features.sessions.test_sessions import Sender
 from tests.node.conftest import Maker
+from tests.support.sessions import Sender
 
 
 def noting(seen: list[str], name: str) -> Wrapper:

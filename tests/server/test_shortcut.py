@@ -10,8 +10,8 @@ import pytest
 from ironkv.server.shortcut import Shortcut
 from ironkv.state.commands.admin.slowlog import NEVER
 from ironkv.state.commands.table import every
-from tests.node.virtual import Client, Maker, VirtualNode, encode
 from tests.sim.whole.checks import state_of
+from tests.support.virtual_cluster import Client, Maker, VirtualNode, encode
 
 COMMANDS = (
     "SET {k} {v}", "SET {k} {v}", "GET {k}", "GET {k}", "get {k}", "Get {k}", "INCR {k}", "DEL {k}",

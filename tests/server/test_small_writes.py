@@ -8,7 +8,7 @@ from ironkv.features.memory import machine_memory
 from ironkv.state.commands.costs.model import WORD_BYTES
 from ironkv.state.commands.costs.write_meter import WriteMeter
 from ironkv.state.commands.table import TABLE
-from tests.node.virtual import Client, Maker
+from tests.support.virtual_cluster import Client, Maker
 
 ONCE = """
 PFADD p a; APPEND s x; DELEX s IFEQ y; INCREX n; INCRBYFLOAT n 1.5; HINCRBYFLOAT h f 1.5;

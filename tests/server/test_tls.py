@@ -10,46 +10,25 @@ import ssl
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from types import FrameType
 from typing import Any
 
 import pytest
 import redis
-import trustme
 import uvloop
 
 from ironkv.admin.client.connection import encode
-from ironkv.admin.local.processes import Process
 from ironkv.replication.peers import connections
 from ironkv.system import tls
 from ironkv.system.failures import HANDSHAKES
 from ironkv.system.internal_errors import report_errors_of_loop
-from ironkv.testing import Server, free_ports
-from tests.replication.peers.test_links import TIMEOUT_S, End, run, until
+from ironkv.testing import free_ports
+from tests.support.certificates import Authority, node
+from tests.support.peer_links import TIMEOUT_S, End, run, until
 
 PING = b"PING\r\n"
-
-
-class Authority:
-    """Certificate authority that writes its certificates to files."""
-
-    def __init__(self, path: Path) -> None:
-        self.path = path
-        path.mkdir()
-        self._ca = trustme.CA()
-        self.file = str(path / "ca.pem")
-        self._ca.cert_pem.write_to_path(self.file)
-
-    def files(self, *names: str, **options: str) -> tls.Files:
-        """Issue a certificate for these names and return its files."""
-        made = self._ca.issue_cert(*names)
-        key = self.path / f"{names[0]}.key"
-        chain = self.path / f"{names[0]}.pem"
-        made.private_key_pem.write_to_path(str(key))
-        chain.write_bytes(b"".join(part.bytes() for part in made.cert_chain_pems))
-        return tls.Files(str(chain), str(key), self.file, **options)
 
 
 @pytest.fixture
@@ -58,20 +37,6 @@ def authority(tmp_path: Path) -> Authority:
 
 
 # -- a node and its clients
-
-
-@contextlib.contextmanager
-def node(path: Path, files: tls.Files, **environment: str) -> Iterator[tuple[Process, int, int]]:
-    """Run a single node and yield (process, plain port, TLS port)."""
-    (encrypted,) = free_ports(1)
-    section = {
-        "port": encrypted, "cert_file": files.certificate, "key_file": files.key,
-        "ca_cert_file": files.authority, "auth_clients": files.clients,
-    }  # fmt: skip
-    with Server(parent=path, settings={"tls": section}, environment=environment) as server:
-        process = server.process()
-        assert process is not None
-        yield process, server.port, encrypted
 
 
 def wait_for(reached: Callable[[], Any]) -> None:

@@ -18,8 +18,8 @@ from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.types.definitions import stream_type
 from ironkv.state.types.overlay import OverlayList
 from ironkv.state.types.stream_groups import GROUP_BYTES
-from tests.node.virtual import Maker, VirtualNode
 from tests.server.slow_writes import make_costly
+from tests.support.virtual_cluster import Maker, VirtualNode
 
 KEYS = " ".join(f"k{number}" for number in range(2_000))
 SWAPS = ["MULTI", *["SWAPDB 0 1"] * 21, "EXEC"]

@@ -18,7 +18,7 @@ from ironkv.server.admission import Need
 from ironkv.state.commands.costs.model import Cost
 from ironkv.state.commands.scripting.effects import EVICT
 from ironkv.state.machine.items import Effects, Item
-from tests.node.virtual import Maker, VirtualNode
+from tests.support.virtual_cluster import Maker, VirtualNode
 
 PACKAGE = Path(ironkv.__file__).parent
 WAYS = {"group": ("submit", "submit_item"), "proposals": ("write", "add", "add_ahead"), "core": ("propose",)}

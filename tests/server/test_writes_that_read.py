@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from tests.proxy.virtual import VirtualProxy
+from tests.support.virtual_proxy import VirtualProxy
 
 WAYS = ["direct", "follower", "proxy"]
 READS = {

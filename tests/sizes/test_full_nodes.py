@@ -15,7 +15,7 @@ from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.testing import Cluster, wait_for
 from tests.long_run import containers
 from tests.sizes.campaign import MEMORY_MB, TIMEOUT_S
-from tests.system.test_certificates import MountedSecret
+from tests.support.certificates import MountedSecret
 
 pytestmark = [pytest.mark.nightly, pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_DATA")]
 

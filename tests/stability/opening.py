@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from ironkv.cli.__main__ import main
-from tests.node.virtual import WALL_MS, Cluster, Maker
 from tests.stability import CLUSTER_NAME, NODES
 from tests.stability.contents import Call
+from tests.support.virtual_cluster import WALL_MS, Cluster, Maker
 
 
 def boot(make_cluster: Maker, directories: Path, now_ms: int = WALL_MS) -> Cluster:

@@ -12,8 +12,8 @@ from ironkv.modules.archive.store import backup_file
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.tables import feature_level
-from tests.node.virtual import Maker
 from tests.stability import unpack, versions_of
+from tests.support.virtual_cluster import Maker
 
 pytestmark = pytest.mark.system
 

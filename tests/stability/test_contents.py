@@ -15,10 +15,10 @@ from ironkv.modules.archive.store import backup_file
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.tables.registry import TABLES
 from ironkv.state.types.value_types import VALUE_TYPES
-from tests.node.virtual import Maker
 from tests.stability import SETTINGS_USERS, Expected, opening, unpack, versions_of
 from tests.stability.contents import Call, read_all, read_keys
 from tests.stability.opening import check, restore
+from tests.support.virtual_cluster import Maker
 
 pytestmark = pytest.mark.system
 

@@ -16,7 +16,7 @@ from ironkv.raft.configuration import Address
 from ironkv.storage import archive_evidence, directory, origins, relocation_record, skips
 from ironkv.storage.archive_marks import load_by_name
 from ironkv.testing import Cluster, wait_for
-from tests.node.virtual import Maker
+from tests.support.virtual_cluster import Maker
 
 ROOT: Final = Path(__file__).parents[2]
 PAGE: Final = (ROOT / "design/data-format.md").read_text()

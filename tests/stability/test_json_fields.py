@@ -17,12 +17,12 @@ import pytest
 
 from ironkv.cli.parser import SUBCOMMANDS, build_parser, subparsers
 from ironkv.testing import Cluster, free_ports, wait_for
-from tests.cli.ports import port_for_a_cluster
 from tests.guides.installation import link_to_checkout
 from tests.guides.machines import machines
 from tests.modules.migration.source_server import PASSWORD, running_source
 from tests.stability import FOLDER
 from tests.stability.record_contents import IRONKV, wait_for_upload
+from tests.support.ports import port_for_a_cluster
 
 RECORDED: Final = FOLDER / "json_fields.txt"
 LINE_BY_LINE: Final = ("archive run", "dump --keys", "dump --log", "watch")

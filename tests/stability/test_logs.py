@@ -26,12 +26,12 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine import entry_codec
 from ironkv.state.tables.feature_level import LEVEL, OLDEST, OLDEST_PEER
-from tests.node.virtual import Maker
 from tests.stability import unpack, versions_of
 from tests.stability.contents import Call, read_keys, read_keys_and_index
 from tests.stability.opening import boot, check, restore, start
 from tests.stability.results import results_of
 from tests.stability.writes import SEARCH
+from tests.support.virtual_cluster import Maker
 
 pytestmark = pytest.mark.system
 

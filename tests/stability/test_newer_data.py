@@ -18,9 +18,9 @@ from ironkv.state.tables import feature_level
 from ironkv.state.types.hashes import Hash
 from ironkv.storage import codec
 from ironkv.storage.snapshots import store
-from tests.node.virtual import Maker
 from tests.stability import unpack
 from tests.stability.opening import hashes_of
+from tests.support.virtual_cluster import Maker
 
 pytestmark = pytest.mark.system
 

@@ -13,12 +13,12 @@ from ironkv.admin.client.connection import info
 from ironkv.cli.__main__ import main
 from ironkv.errors import FatalError
 from ironkv.testing import TIMEOUT, Cluster, surroundings, wait_for
-from tests.node.virtual import Maker
 from tests.stability import NODES, unpack
 from tests.stability.contents import read_keys
 from tests.stability.opening import boot, check, hashes_of, restore, start
 from tests.stability.record_contents import caller
 from tests.stability.record_logs import SETTINGS, Version
+from tests.support.virtual_cluster import Maker
 
 pytestmark = pytest.mark.system
 

@@ -21,7 +21,7 @@ from ironkv.storage.lmdb_env import open_env
 from ironkv.testing import free_ports, surroundings
 from tests.cli.conftest import Builder, fill
 from tests.programs import MERGERFS, MOUNT
-from tests.small_disk import small_disk
+from tests.support.small_disk import small_disk
 
 PAGE = 4096
 

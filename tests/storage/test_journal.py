@@ -18,16 +18,7 @@ from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
 from ironkv.storage import codec
 from ironkv.storage.journal import WAL_FILE, Journal
 from ironkv.storage.journal_writer import JournalWriter
-
-MAP = 16 << 20
-
-
-def entries(first: int, last: int, term: int = 1, data: bytes = b"data") -> tuple[Entry, ...]:
-    return tuple(Entry(i, term, EntryKind.BATCH, b"%b %d" % (data, i)) for i in range(first, last + 1))
-
-
-def persist(*new: Entry, term: int = 1, vote: str | None = None, commit: int = 0) -> Persist:
-    return Persist(WriteId(1, term, new[-1].index if new else 0), term, vote, commit, new)
+from tests.support.journals import MAP, entries, held, persist
 
 
 @pytest.fixture
@@ -47,10 +38,6 @@ def reopen(journal: Journal) -> Journal:
     journal.close()
     journal.__init__(journal.path, MAP)  # type: ignore[misc]
     return journal
-
-
-def held(journal: Journal) -> list[Entry]:
-    return list(journal.replay())
 
 
 def change(path: Path, table: bytes, key: bytes, value: bytes | None) -> None:

@@ -19,10 +19,10 @@ from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.testing import Server
-from tests.cli.test_salvage import values_of
-from tests.node.virtual import Cluster
 from tests.profiles import scaled
 from tests.storage.lossy.disk import Disk, Step, record, recorded, recording, write_tree
+from tests.support.offline_tools import values_of
+from tests.support.virtual_cluster import Cluster
 
 pytestmark = pytest.mark.system
 

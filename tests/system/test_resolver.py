@@ -8,7 +8,7 @@ import pytest
 import uvloop
 
 from ironkv.system.resolver import Resolver
-from tests.system.name_server import NameServer
+from tests.support.name_server import NameServer
 
 pytestmark = pytest.mark.system
 

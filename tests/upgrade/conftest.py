@@ -1,3 +1,3 @@
-"""Virtual nodes (`tests.node.virtual`) for these tests."""
+"""Virtual nodes (`tests.support.virtual_cluster`) for these tests."""
 
 from tests.node.conftest import make_cluster  # noqa: F401

@@ -4,12 +4,10 @@ They use three proxies. One keeps the previous version and one has the present v
 meets leaders of both versions. The third is replaced and put back, as docs/upgrade.md says.
 """
 
-import subprocess
 import sys
 import threading
 from collections import Counter
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -17,73 +15,33 @@ from typing import Final, Self
 
 import pytest
 
-from ironkv.admin.client.connection import Client
 from ironkv.state.tables import feature_level
-from ironkv.testing import TIMEOUT, Cluster, free_ports, surroundings, wait_for
+from ironkv.testing import TIMEOUT, Cluster, surroundings, wait_for
 from ironkv.version import full_version
 from tests.cluster.conftest import VERY_CALM
-from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_LEVEL, environment_of
-from tests.upgrade.test_rollback import HOLD, install
-from tests.upgrade.test_rolling_upgrade import (
+from tests.support.upgrades import (
+    HOLD,
     PREVIOUS,
     SETTINGS,
+    Environment,
+    ReplaceableProxy,
+    install,
     levels,
     make_leader,
+    running,
     versions,
 )
-from tests.write_load import WriteLoad
+from tests.support.write_load import WriteLoad
+from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_LEVEL, environment_of
 
 pytestmark = pytest.mark.nightly
 
-Environment = Mapping[str, str]
 
 PROGRAMS: Final = Path(__file__).parents[1] / "applications" / "programs"
 CELERY_SETTINGS: Final = "task_acks_late = True; worker_prefetch_multiplier = 1"
 """With these settings, a job that the worker has in hand when it reconnects runs a second time."""
 PAUSE_S: Final = 0.02
 CHANNELS: Final = ("from:old", "from:new")
-
-
-class ReplaceableProxy:
-    """A proxy on a free port, which `install` replaces with another version."""
-
-    def __init__(self, stack: ExitStack, cluster: Cluster, name: str, version: Environment) -> None:
-        [self.port] = free_ports(1)
-        self.connect = partial(Client, "127.0.0.1", self.port, TIMEOUT)
-        self.log_path = cluster.directory / f"{name}.log"
-        self._stack = stack
-        self._cluster = cluster
-        self._child = self._start(version)
-        wait_for(self._serves, f"the proxy {name} serves")
-
-    def _start(self, version: Environment, *options: str) -> subprocess.Popen[bytes]:
-        words = [sys.executable, "-m", "ironkv.cli", "proxy", "--port", str(self.port), *options]
-        words += ["--failover-timeout", str(TIMEOUT), *(node.address for node in self._cluster.nodes)]
-        return self._stack.enter_context(running(words, version, self.log_path))
-
-    def _serves(self) -> bool:
-        with suppress(OSError), self.connect() as client:
-            return client.call("PING") == "PONG"
-        return False
-
-    def install(self, version: Environment) -> None:
-        old = self._child
-        self._child = self._start(version, "--replace")
-        assert old.wait(2 * TIMEOUT) == 0, self.log_path.read_text()
-
-
-@contextmanager
-def running(words: list[str], environment: Environment, log_path: Path) -> Iterator[subprocess.Popen[bytes]]:
-    with (
-        log_path.open("ab") as log,
-        subprocess.Popen(
-            words, cwd=log_path.parent, env=environment, stdin=subprocess.PIPE, stdout=log, stderr=log
-        ) as child,
-    ):
-        try:
-            yield child
-        finally:
-            child.kill()
 
 
 class Steady(threading.Thread):

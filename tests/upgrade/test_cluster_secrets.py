@@ -6,9 +6,9 @@ import pytest
 
 from ironkv.testing import Cluster, wait_for
 from tests.cluster.conftest import CALM
-from tests.replication.peers.test_saved_secret import FILES, OLD, RAW, TEXT
+from tests.support.secret_files import FILES, OLD, RAW, TEXT
+from tests.support.upgrades import PREVIOUS, make_leader, upgrade, versions
 from tests.upgrade import PREVIOUS_COMMIT, environment_of
-from tests.upgrade.test_rolling_upgrade import PREVIOUS, make_leader, upgrade, versions
 
 pytestmark = pytest.mark.nightly
 

@@ -14,11 +14,9 @@ import pytest
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.testing import TIMEOUT, Cluster, Node, surroundings, wait_for
 from tests.cluster.conftest import VERY_CALM
+from tests.support.upgrades import SETTINGS, ReplaceableProxy, has_one_digest, install, make_leader
+from tests.support.write_load import WriteLoad
 from tests.upgrade import PREVIOUS_COMMIT, environment_of
-from tests.upgrade.test_applications import ReplaceableProxy
-from tests.upgrade.test_rollback import install
-from tests.upgrade.test_rolling_upgrade import SETTINGS, has_one_digest, make_leader
-from tests.write_load import WriteLoad
 
 pytestmark = pytest.mark.nightly
 

@@ -10,9 +10,8 @@ import pytest
 from ironkv.state.tables import feature_level
 from ironkv.testing import Cluster, surroundings, wait_for
 from tests.cluster.conftest import VERY_CALM
+from tests.support.upgrades import install, levels
 from tests.upgrade import PREVIOUS_VERSION, environment_of
-from tests.upgrade.test_rollback import install
-from tests.upgrade.test_rolling_upgrade import levels
 
 pytestmark = pytest.mark.nightly
 

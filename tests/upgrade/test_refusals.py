@@ -16,7 +16,7 @@ from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.feature_level import OLDEST
 from ironkv.storage.journal import Journal
-from tests.node.virtual import Cluster, Maker
+from tests.support.virtual_cluster import Cluster, Maker
 
 REMEDY = r"version 0\.4\.0 .* take a snapshot on each node \(SAVE\)"
 RAISE = [b"EFFECTS", [[b"FEATURE-LEVEL", OLDEST]]]

@@ -2,7 +2,6 @@
 
 import subprocess
 import sys
-from collections.abc import Mapping
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -19,20 +18,22 @@ from ironkv.testing.proxy import Proxy
 from ironkv.testing.workspace import Workspace
 from ironkv.version import full_version
 from tests.cluster.conftest import VERY_CALM
-from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_LEVEL, environment_of
-from tests.upgrade.test_rolling_upgrade import (
+from tests.support.upgrades import (
+    HOLD,
     PREVIOUS,
     SETTINGS,
+    Environment,
     has_one_digest,
+    install,
     levels,
     make_leader,
     versions,
 )
-from tests.write_load import WriteLoad
+from tests.support.write_load import WriteLoad
+from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_LEVEL, environment_of
 
 pytestmark = pytest.mark.nightly
 
-Environment = Mapping[str, str]
 
 IDS: Final = [str(10**17 + number) for number in range(300)]
 """Enough elements for a collection to be compressed."""
@@ -46,7 +47,6 @@ COLLECTIONS: Final = {
     "zset": ("ZADD", PAIRS, ["ZRANGE", 0, -1, "WITHSCORES"]),
 }
 """For each kind of collection: the command that adds elements, the elements, and a read of all of them."""
-HOLD: Final = {"IRONKV_CLUSTER_HOLD_FEATURE_LEVEL": "true"}
 BURST: Final = 5_000
 """Keys that expire together. Each entry frees only some, so all nodes must agree on how many."""
 
@@ -60,12 +60,6 @@ def run(client: Client, requests: list[list[Argument]]) -> list[Reply]:
     replies = client.pipeline(requests)
     assert not any(isinstance(reply, ErrorReply) for reply in replies), replies
     return replies
-
-
-def install(cluster: Cluster, node: Node, version: Environment) -> None:
-    node.stop()
-    node.environment = version
-    cluster.start()
 
 
 def save_all(cluster: Cluster) -> None:

@@ -7,49 +7,13 @@ import pytest
 
 from ironkv.admin.client.connection import Client
 from ironkv.state.tables import feature_level
-from ironkv.testing import TIMEOUT, Cluster, Node, ShardedCluster, surroundings, wait_for
+from ironkv.testing import TIMEOUT, Cluster, ShardedCluster, wait_for
 from ironkv.version import full_version
-from tests.cluster.conftest import CALM
-from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_LEVEL, PREVIOUS_VERSION, environment_of
-from tests.write_load import WriteLoad
+from tests.support.upgrades import PREVIOUS, SETTINGS, has_one_digest, levels, make_leader, upgrade, versions
+from tests.support.write_load import WriteLoad
+from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_LEVEL, environment_of
 
 pytestmark = pytest.mark.nightly
-
-PREVIOUS = f"{PREVIOUS_VERSION}+{PREVIOUS_COMMIT[:7]}"
-SETTINGS = {**CALM, "server": {"enable_debug_command": "local"}}
-
-
-def field_of_all(cluster: Cluster, name: str) -> list[str]:
-    """Return a field of INFO from each node, or an empty string from a node that does not answer."""
-    return [facts.all[name] if facts else "" for facts in cluster.facts().values()]
-
-
-def versions(cluster: Cluster) -> list[str]:
-    return field_of_all(cluster, "ironkv_version")
-
-
-def levels(cluster: Cluster) -> set[str]:
-    return set(field_of_all(cluster, "raft_feature_level"))
-
-
-def upgrade(cluster: Cluster, node: Node) -> None:
-    assert node.stop()
-    node.environment = surroundings()
-    cluster.start()
-
-
-def make_leader(cluster: Cluster, node: Node) -> None:
-    if cluster.wait_for_leader() is not node:
-        cluster.write("RAFT", "TRANSFER", node.id)
-    wait_for(lambda: cluster.leader() is node, f"{node.id} leads")
-
-
-def has_one_digest(cluster: Cluster) -> bool:
-    digests = set()
-    for node in cluster.nodes:
-        with node.connect() as client:
-            digests.add(client.call("DEBUG", "DIGEST"))
-    return len(digests) == 1
 
 
 def write_with_a_new_password(cluster: Cluster, password: str) -> None:

@@ -9,9 +9,9 @@ from celery import Celery
 from ironkv.admin.client.connection import Client
 from ironkv.testing import Cluster, Node, wait_for
 from tests.cluster.conftest import CALM
+from tests.support.web_console import confirm, run, url
 from tests.web.chromium import Page
 from tests.web.conftest import TOKEN, get, post, settled
-from tests.web.test_page import confirm, run, url
 
 pytestmark = pytest.mark.system
 

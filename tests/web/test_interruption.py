@@ -12,14 +12,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from ironkv.admin.client.connection import maps
 from ironkv.config.settings import HttpSection
 from ironkv.testing import free_ports, wait_for
 from ironkv.web import command_runner, server
 from ironkv.web.node_adapter import NodeAdapter
-from tests.node.exceptions import never_fails
+from tests.support.exceptions import never_fails
+from tests.support.hung_node import Hung
+from tests.support.web_console import wait_for_blocked, wait_until_missed
 from tests.web.conftest import TOKEN, get, settled
-from tests.web.test_server import Hung
 
 pytestmark = pytest.mark.system
 
@@ -31,13 +31,6 @@ def waiting_shell(port, line):
     with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=30)) as connection:
         connection.request("POST", "/api/command", json.dumps({"line": line}), headers)
         yield connection
-
-
-def wait_for_blocked(client, count):
-    """Wait for a number of blocked clients, but not until the console itself gives up."""
-    wanted = f"blocked_clients:{count}\r".encode()
-    timeout = command_runner.TIMEOUT_S / 2
-    wait_for(lambda: wanted in client.call("INFO", "clients"), f"{count} clients are blocked", timeout)
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
@@ -91,15 +84,6 @@ def test_a_command_that_is_just_beginning_is_aborted_too_and_leaves_no_cycle(mon
     finally:
         gc.enable()
         running.stop()
-
-
-def wait_until_missed(asked, down):
-    def is_missed():
-        members = maps(client.call("RAFT", "MEMBERS"))
-        return not next(each["online"] for each in members if each["id"] == down.id)
-
-    with asked.connect() as client:
-        wait_for(is_missed, f"{asked.id} has lost its connection to {down.id}")
 
 
 def test_a_waiting_change_of_members_ends_with_its_page(make_cluster):

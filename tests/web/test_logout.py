@@ -2,8 +2,9 @@
 
 import pytest
 
+from tests.support.web_console import cluster as cluster
+from tests.support.web_console import url
 from tests.web.conftest import TOKEN
-from tests.web.test_page import cluster, url  # noqa: F401  (fixtures)
 
 pytestmark = pytest.mark.system
 
@@ -15,7 +16,7 @@ def shown(page, node):
 
 
 @pytest.mark.parametrize("way_back", ["history", "address", "another page"])
-def test_a_logout_ends_the_login_at_another_node(page, cluster, way_back):  # noqa: F811
+def test_a_logout_ends_the_login_at_another_node(page, cluster, way_back):
     first, second, _ = cluster.nodes
     page.log_in(url(first, "/shell"), TOKEN)
     page.do("Page.navigate", url=url(second))

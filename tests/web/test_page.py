@@ -15,9 +15,10 @@ from ironkv.testing import Cluster, Node, Server, wait_for
 from ironkv.web.history import History
 from tests.cluster.conftest import CALM
 from tests.modules.migration.source_server import PASSWORD, running_source
+from tests.support.web_console import MARKUP, confirm, run, url, wait_for_blocked, wait_until_missed
+from tests.support.web_console import cluster as cluster
 from tests.web.chromium import Page
 from tests.web.conftest import TOKEN, get, post, settled
-from tests.web.test_interruption import wait_for_blocked, wait_until_missed
 
 pytestmark = pytest.mark.system
 
@@ -30,32 +31,10 @@ TABS = {
     "/cluster": "Cluster",
     "/shell": "Shell",
 }
-MARKUP = "<img src=x onerror=alert(1)>"
-
-
-@pytest.fixture
-def cluster(with_token: Cluster) -> Cluster:
-    return settled(with_token)
-
-
-def url(node: Node, address: str = "/") -> str:
-    return f"http://127.0.0.1:{node.settings.http_port}{address}"
-
-
-def confirm(page: Page) -> None:
-    """Submit the open dialog, and wait until it has succeeded."""
-    page.click("dialog [value=yes]")
-    page.wait("!document.querySelector('dialog')")
 
 
 def press(page: Page, selector: str, key: str) -> None:
     page.find(selector, then=f"it.dispatchEvent(new KeyboardEvent('keydown', {{key: '{key}'}}))")
-
-
-def run(page: Page, line: str, reply: str) -> None:
-    page.enter("#line", line)
-    page.click("#command button")
-    page.find("#output > :last-child", line + reply)
 
 
 # -- the frame

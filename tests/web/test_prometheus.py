@@ -12,17 +12,12 @@ import pytest
 
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.programs import PROMETHEUS, PROMTOOL
+from tests.support.alert_rules import DEPLOY, RULES, named
 from tests.web.conftest import TOKEN, get
 
-DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
-RULES = DEPLOY / "prometheus" / "ironkv-alerts.yml"
 MONITORING = DEPLOY.parent / "docs" / "monitoring.md"
 METRICS = DEPLOY.parent / "docs" / "metrics.md"
 """Generated list, which also has the metrics of optional features."""
-
-
-def named(text: str) -> set[str]:
-    return set(re.findall(r"\bironkv_[a-z_]+", text))
 
 
 @pytest.mark.system

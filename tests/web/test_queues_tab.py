@@ -9,9 +9,9 @@ from celery import Celery
 from rq import Queue
 
 from ironkv.testing import Cluster, Node
+from tests.support.web_console import MARKUP, url
 from tests.web.chromium import Page
 from tests.web.conftest import TOKEN, settled
-from tests.web.test_page import MARKUP, url
 
 pytestmark = pytest.mark.system
 

@@ -8,7 +8,6 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
 
@@ -20,30 +19,10 @@ from ironkv.testing import free_ports, wait_for
 from ironkv.web import health, server
 from ironkv.web.console import Console
 from ironkv.web.server import HttpServer
-from tests.node.exceptions import never_fails
+from tests.support.exceptions import never_fails
+from tests.support.hung_node import Hung
 
 pytestmark = pytest.mark.system
-
-
-class Hung:
-    """Node whose event loop does not respond."""
-
-    silent = 0.0
-    id = "node1"
-    data_dir = Path("/nowhere")
-    has_password = False
-
-    def call(self, work: Callable[[], Any]) -> Future[Any]:
-        return Future()
-
-    def stats(self) -> dict[str, Any]:
-        raise AssertionError("nobody may ask for them on another thread")
-
-    def is_open(self) -> bool:
-        return not self.has_password
-
-    def silent_s(self) -> float:
-        return self.silent
 
 
 @pytest.fixture

@@ -8,10 +8,10 @@ import pytest
 
 from ironkv.cli.__main__ import main
 from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
+from tests.support.alert_rules import DEPLOY, named
+from tests.support.web_console import run, url
 from tests.web import chromium
 from tests.web.conftest import TOKEN, get, post
-from tests.web.test_page import run, url
-from tests.web.test_prometheus import DEPLOY, named
 
 pytestmark = pytest.mark.system
 

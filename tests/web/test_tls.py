@@ -21,10 +21,10 @@ from ironkv.system import http_port, tls
 from ironkv.testing import Cluster, Node, free_ports, wait_for
 from ironkv.web import server
 from tests.cluster.conftest import CALM
-from tests.node.exceptions import never_fails
-from tests.server.test_tls import Authority
+from tests.support.certificates import Authority
+from tests.support.exceptions import never_fails
+from tests.support.hung_node import Hung
 from tests.web.conftest import TOKEN
-from tests.web.test_server import Hung
 
 pytestmark = pytest.mark.system
 

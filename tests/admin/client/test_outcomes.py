@@ -12,7 +12,7 @@ from ironkv.admin.client.connection import ErrorReply, InvalidReply
 from ironkv.admin.client.outcomes import GIVEN_UP, Outcome, outcome_of
 from ironkv.modules.migration.state.migration import READ_ONLY
 from ironkv.request_rules import retry_limit
-from tests.test_layers import PACKAGE, modules, tree_of
+from tests.support.package_source import PACKAGE, modules, tree_of
 
 CODE = re.compile(r"-?(NOTLEADER|MOVED|READONLY|CLUSTERDOWN|TRYAGAIN|LOADING|BUSY|UNKNOWN) ?")
 MAY_LIST_CODES = ("admin/client/outcomes.py", "proxy/", "resp/proxy_notices.py", "web/metrics.py")

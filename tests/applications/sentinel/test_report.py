@@ -8,7 +8,7 @@ from tests.__main__ import NIGHT
 from tests.applications.catalog import ROOT
 from tests.applications.sentinel import report
 from tests.applications.sentinel.trial import LOADS, Plan, Result
-from tests.applications.test_verdict import UNHARMED
+from tests.support.verdicts import UNHARMED
 
 
 def result(setup: str, number: int = 1, **changes: Any) -> Result:

@@ -9,7 +9,7 @@ from ironkv.config import sources
 from ironkv.features.acl.protected_mode import DENIED
 from ironkv.server.connection import Connection
 from ironkv.state.keyspace import slot_codec
-from tests.node.virtual import Client, Cluster, Maker, Transport, VirtualNode
+from tests.support.virtual_cluster import Client, Cluster, Maker, Transport, VirtualNode
 
 NOAUTH = "-NOAUTH Authentication required."
 HASH_OF_PW = b"30c952fab122c3f9759f02a6d95c3758b246b4fee239957b2d4fee46e26170c4"

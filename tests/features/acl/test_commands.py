@@ -7,9 +7,9 @@ import pytest
 from ironkv.state.commands.acl.rules import CATEGORIES
 from ironkv.state.commands.table import commands
 from tests.features.session import Session
-from tests.node.virtual import VirtualNode
 from tests.state.commands.oracle import Oracle
 from tests.state.commands.wire import meaning
+from tests.support.virtual_cluster import VirtualNode
 
 RULES = """
 on off nopass resetpass reset resetkeys resetchannels allkeys allchannels allcommands nocommands

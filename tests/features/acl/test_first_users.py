@@ -12,8 +12,8 @@ from ironkv.state.commands.acl.rules import changed
 from ironkv.state.commands.table import find
 from ironkv.state.tables.users import User
 from tests.modules.migration.source_server import running_source
-from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.programs import REDIS, VALKEY, Release
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 USERS = "# a comment\nuser default off\nuser app on >secret ~* +@all -replicaof (+get ~x)\n"
 

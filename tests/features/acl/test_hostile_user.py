@@ -16,8 +16,8 @@ from ironkv.state.commands.command_info import documentation
 from ironkv.state.commands.scripting import effects
 from ironkv.state.commands.table import Args, Command, every
 from ironkv.state.machine import entry_codec
-from tests.node.virtual import Client, Cluster, Maker
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.virtual_cluster import Client, Cluster, Maker
+from tests.support.virtual_proxy import Application, VirtualProxy
 
 DOCS = documentation()
 SECRET = "top-secret"

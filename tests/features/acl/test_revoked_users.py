@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 
-from tests.features.acl.test_edited_users import ALL, APP, NEW_APP, ask, restart, started, valid
-from tests.node.virtual import Cluster, Maker
+from tests.support.users import ALL, APP, NEW_APP, ask, restart, started, valid
+from tests.support.virtual_cluster import Cluster, Maker
 
 # -- a start without the users
 

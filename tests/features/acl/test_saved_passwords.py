@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.features.acl.test_edited_users import APP, ask, started
+from tests.support.users import APP, ask, started
 
 
 @pytest.mark.parametrize("change", ["SETUSER app resetpass >fresh", "SETUSER app >more", "DELUSER app"])

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from ironkv.features.acl.stale_logins import StaleLogins
-from tests.node.virtual import Client, Cluster, Maker, VirtualNode
+from tests.support.virtual_cluster import Client, Cluster, Maker, VirtualNode
 
 pytestmark = pytest.mark.extended
 

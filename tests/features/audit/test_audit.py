@@ -1,6 +1,5 @@
 """Audit log: each way of a command leaves one record, on the node that the client used."""
 
-import json
 import urllib.error
 import urllib.request
 from pathlib import Path
@@ -14,13 +13,10 @@ from ironkv.errors import FatalError
 from ironkv.features.audit import audit_file
 from ironkv.features.audit.audit_file import AuditFile
 from ironkv.testing import Server, wait_for
-from tests.node.virtual import Client, Cluster, Maker, VirtualNode
+from tests.support.node_reports import records
+from tests.support.virtual_cluster import Client, Cluster, Maker, VirtualNode
 
 pytestmark = pytest.mark.extended
-
-
-def records(directory: Path | str) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in (Path(directory) / "audit.log").read_text().splitlines()]
 
 
 def told(node: VirtualNode) -> list[str]:

@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 from ironkv.admin.client.connection import encode
 from ironkv.state.slots import slot_of
 from ironkv.state.types.packing import readable
-from tests.node.beside_redis import Beside
-from tests.node.virtual import Client, Cluster, Maker, VirtualNode, clusters
 from tests.state.commands.oracle import Oracle
+from tests.support.beside_redis import Beside
+from tests.support.virtual_cluster import Client, Cluster, Maker, VirtualNode, clusters
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "25"))
 STEPPED_DOWN = "-UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"

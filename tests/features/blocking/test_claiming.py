@@ -8,8 +8,8 @@ import pytest
 
 from ironkv.state.slots import slot_of
 from ironkv.system import clock
-from tests.node.virtual import Maker, VirtualNode
 from tests.server.long_reads import READ_LIMIT_S, is_ended, signal
+from tests.support.virtual_cluster import Maker, VirtualNode
 
 
 @pytest.fixture

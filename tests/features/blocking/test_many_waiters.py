@@ -15,8 +15,8 @@ from ironkv.replication.writes import proposals
 from ironkv.state.commands.lists.lists import list_at
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.types.lists import List
-from tests.node.virtual import Client, Maker, VirtualNode
 from tests.profiles import scaled
+from tests.support.virtual_cluster import Client, Maker, VirtualNode
 
 MANY = scaled(8_000, in_ci=1_100)
 NUMBERS = [b"%d" % number for number in range(MANY)]

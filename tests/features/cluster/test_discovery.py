@@ -5,7 +5,7 @@ import pytest
 from ironkv.config.settings import Settings
 from ironkv.features.cluster.discovery import SUBSCRIPTIONS_MAX
 from ironkv.state.commands.table import every
-from tests.node.virtual import Cluster, Maker
+from tests.support.virtual_cluster import Cluster, Maker
 
 LEADER = [b"10.0.0.1", b"7000"]
 ASK = "SENTINEL get-master-addr-by-name orders"

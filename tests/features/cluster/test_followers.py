@@ -4,7 +4,7 @@ from hashlib import sha1
 
 import pytest
 
-from tests.node.virtual import Client, Cluster, Maker
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 MOVED = "-MOVED 15495 10.0.0.1:7000"
 """Redirection of the key `a`."""

@@ -13,8 +13,8 @@ from ironkv.node.join import parse_members
 from ironkv.replication.peers import wire
 from ironkv.replication.peers.secret import join_proof
 from ironkv.state.commands.cluster.raft import UNKNOWN_REQUEST
-from tests.features.audit.test_audit import records
-from tests.node.virtual import Client, Cluster, Maker
+from tests.support.node_reports import records
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 pytestmark = pytest.mark.extended
 

@@ -9,7 +9,7 @@ from ironkv.replication.members.address_book import AddressBook
 from ironkv.replication.peers.connections import LinkView
 from ironkv.state.commands.table import find
 from tests.features.session import Session
-from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 
 @pytest.fixture

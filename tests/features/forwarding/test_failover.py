@@ -12,7 +12,7 @@ from ironkv.features.forwarding.forwarder import LINK_LOST
 from ironkv.features.sessions import sessions
 from ironkv.replication.writes import proposals
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
-from tests.node.virtual import Client, Cluster, Maker
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 pytestmark = pytest.mark.extended
 

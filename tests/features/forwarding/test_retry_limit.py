@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from ironkv.request_rules.retry_limit import NOT_READ, NOT_REPEATED
-from tests.node.marks import MARK, Marks
-from tests.node.virtual import Client, Cluster, Maker
+from tests.support.marks import MARK, Marks
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 REFUSED = f"-{NOT_REPEATED}"
 UNREAD = f"-{NOT_READ}"

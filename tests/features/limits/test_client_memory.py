@@ -11,7 +11,7 @@ from ironkv.admin.client.connection import encode
 from ironkv.features.blocking import pacing
 from ironkv.features.limits.spared_replies import PATIENCE_S
 from ironkv.server.client import Client as ServerClient
-from tests.node.virtual import Client, Cluster, Maker
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 MB = 1 << 20
 VALUE = b"v" * 500_000

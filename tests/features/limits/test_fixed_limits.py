@@ -7,8 +7,8 @@ import pytest
 from ironkv.state.commands.acl import acl
 from ironkv.state.commands.scripting import eval as scripts
 from ironkv.state.commands.scripting import function_libraries
-from tests.node.virtual import Maker, encode
-from tests.proxy.virtual import VirtualProxy
+from tests.support.virtual_cluster import Maker, encode
+from tests.support.virtual_proxy import VirtualProxy
 
 LIBRARY = b"#!lua name=lib\nredis.register_function('f', function() return 1 end)"
 ON_KEYS = [

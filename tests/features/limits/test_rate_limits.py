@@ -7,7 +7,7 @@ import pytest
 from ironkv.features.limits import rate_limits
 from ironkv.features.limits.rate_limits import Advance, Rates
 from ironkv.server.connection import Connection
-from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 LIMITED = "-LIMITED too many requests from this client or user, try again later"
 

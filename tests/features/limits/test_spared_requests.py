@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from ironkv.features.limits import rate_limits
-from tests.node.virtual import Cluster, Maker, encode
-from tests.proxy.virtual import VirtualProxy
+from tests.support.virtual_cluster import Cluster, Maker, encode
+from tests.support.virtual_proxy import VirtualProxy
 
 LIMITED = f"-{rate_limits.LIMITED}"
 RATE = 10

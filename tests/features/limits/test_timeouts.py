@@ -9,7 +9,7 @@ from ironkv.features.limits.timeouts import close_idle, close_slow
 from ironkv.resp.parser import Parser
 from ironkv.server.connection import Connection
 from ironkv.server.statistics import SAMPLES, Statistics
-from tests.node.virtual import Maker
+from tests.support.virtual_cluster import Maker
 
 
 class FakeConnection:

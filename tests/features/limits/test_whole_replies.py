@@ -8,9 +8,9 @@ from ironkv.features.memory import machine_memory
 from ironkv.resp.exec_items import ExecItems
 from ironkv.resp.spans import items_of
 from ironkv.server.client import OUT_SLICE
-from tests.node.virtual import Client
-from tests.proxy.virtual import VirtualProxy
 from tests.server.long_reads import READ_LIMIT_S, at_each_lookup, grow, slow_down
+from tests.support.virtual_cluster import Client
+from tests.support.virtual_proxy import VirtualProxy
 
 MB = 1 << 20
 LIMIT = 3 * MB

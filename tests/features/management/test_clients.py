@@ -3,9 +3,9 @@
 import pytest
 
 from tests.features.session import Session
-from tests.node.virtual import VirtualNode
 from tests.state.commands.oracle import Oracle
 from tests.state.commands.wire import meaning
+from tests.support.virtual_cluster import VirtualNode
 
 
 def fields(line: bytes) -> dict[str, str]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.node.virtual import Maker
+from tests.support.virtual_cluster import Maker
 
 LARGE = 1 << 20
 """Default of the settings."""

@@ -4,9 +4,9 @@ import pytest
 
 from ironkv.state.commands.redis_version import REDIS_VERSION
 from tests.features.session import Session
-from tests.node.virtual import Cluster, VirtualNode
 from tests.state.commands.oracle import Oracle
 from tests.state.commands.wire import meaning
+from tests.support.virtual_cluster import Cluster, VirtualNode
 
 SAME = [
     "PING", "PING hello", "ping a b", "PING ", "ECHO hello", "ECHO", "ECHO a b",

@@ -4,7 +4,7 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.config.settings import Settings
-from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import logging
 import pytest
 
 from ironkv.features.management import flush_log
-from tests.node.virtual import Maker
+from tests.support.virtual_cluster import Maker
 
 
 @pytest.mark.extended

@@ -11,9 +11,10 @@ from ironkv.server.statistics import ERROR_CODES_MAX
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.version import full_version
 from tests.features.session import Session
-from tests.node.virtual import Cluster
 from tests.state.commands.oracle import Oracle
 from tests.state.commands.wire import meaning
+from tests.support.node_reports import sections
+from tests.support.virtual_cluster import Cluster
 
 OF_OUR_OWN = ("ironkv_", "raft_", "errorstat_")
 FROM_REDIS_ELSEWHERE = {
@@ -24,17 +25,6 @@ FROM_REDIS_ELSEWHERE = {
 }  # fmt: skip
 
 OWN_SECTIONS = ("Raft", "Migration", "Search")
-
-
-def sections(text: bytes) -> dict[str, dict[str, str]]:
-    found: dict[str, dict[str, str]] = {}
-    for line in text.decode().removeprefix("txt:").splitlines():
-        if line.startswith("# "):
-            found[line[2:]] = {}
-        elif line:
-            name, _, value = line.partition(":")
-            found[list(found)[-1]][name] = value
-    return found
 
 
 def info(session: Session, *names: str) -> dict[str, str]:

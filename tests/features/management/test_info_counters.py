@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.features.management.test_info import sections
 from tests.features.session import Session
 from tests.state.commands.oracle import Oracle
 from tests.state.commands.wire import meaning
+from tests.support.node_reports import sections
 
 CHANGES = "rdb_changes_since_last_save"
 COMMANDS = "total_commands_processed"

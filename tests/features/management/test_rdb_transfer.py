@@ -9,8 +9,8 @@ import pytest
 from ironkv.state.rdb import file
 from ironkv.state.rdb.values import encode
 from ironkv.storage.snapshots import transfer
-from tests.node.virtual import Client, Cluster, Maker, VirtualNode
 from tests.state.rdb.keys import making
+from tests.support.virtual_cluster import Client, Cluster, Maker, VirtualNode
 
 LIBRARY = b"#!lua name=lib\nredis.register_function('f', function() return 1 end)"
 ANNOUNCED = ("REPLCONF capa eof", "REPLCONF rdb-only 1")

@@ -9,7 +9,7 @@ import pytest
 from ironkv.replication.disk.persistence import RECEIVING
 from ironkv.storage.snapshots import encoder
 from ironkv.storage.snapshots.store import Manifest
-from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 
 @pytest.fixture

@@ -10,8 +10,9 @@ from ironkv.admin.client.connection import encode
 from ironkv.modules.search.state.contents import IndexContents
 from ironkv.state.keyspace.size_count import EMPTY_BYTES
 from ironkv.storage.snapshots import encoder
-from tests.features.memory.test_eviction import OOM
-from tests.node.virtual import Client, Maker, VirtualNode
+from tests.support.memory_limits import OOM
+from tests.support.node_reports import info
+from tests.support.virtual_cluster import Client, Maker, VirtualNode
 
 pytestmark = pytest.mark.extended
 
@@ -53,10 +54,6 @@ WRITES: dict[str, Callable[[str, int], list[str]]] = {
 @pytest.fixture
 def leader(make_cluster: Maker) -> VirtualNode:
     return make_cluster(1).boot().elect()
-
-
-def info(client: Client, field: str) -> int:
-    return int(client.ask("INFO")[0].partition(f"\n{field}:".encode())[2].split()[0])
 
 
 def write_all(client: Client, kind: str, turn: int) -> list[Any]:

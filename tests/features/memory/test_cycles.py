@@ -14,8 +14,8 @@ from ironkv.features.management.rdb_transfer import RdbTransfer
 from ironkv.features.memory import cycles
 from ironkv.features.memory.huge_pages import move_to_huge_pages
 from ironkv.storage.page_cache import drop_cached_pages
-from tests.node.virtual import Maker
 from tests.sim.whole.cycles import Cycles
+from tests.support.virtual_cluster import Maker
 
 
 class Loop:

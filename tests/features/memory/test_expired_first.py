@@ -7,8 +7,8 @@ from ironkv.features.memory import headroom
 from ironkv.raft.messages import Persist
 from ironkv.server.dry_runs import MeteredRequest
 from ironkv.state.commands.costs.model import Cost
-from tests.node.virtual import Cluster, VirtualNode
-from tests.purging import limit_purges
+from tests.support.purging import limit_purges
+from tests.support.virtual_cluster import Cluster, VirtualNode
 
 VALUE = "v" * 1_000
 KEYS = 200

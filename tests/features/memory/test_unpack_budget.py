@@ -16,10 +16,9 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine import state_machine
 from ironkv.state.types.packing import PackedValue
 from ironkv.system.cgroups import PROCESS_BYTES
-from tests.features.memory.test_counted_size import info
-from tests.node.virtual import Maker, VirtualNode
-from tests.state.types.test_compression import fill
-from tests.state.types.test_packing import applied, stored, structures
+from tests.support.node_reports import info
+from tests.support.values import applied, fill, stored, structures
+from tests.support.virtual_cluster import Maker, VirtualNode
 
 FEEDS = 20
 FEED_BYTES = 18_000

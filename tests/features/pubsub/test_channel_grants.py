@@ -3,11 +3,10 @@
 import pytest
 
 from ironkv.resp.positions import LOG
-from tests.features.pubsub.test_subscription_links import cluster, messages, open_link, report
-from tests.node.virtual import Cluster
-from tests.proxy.test_resuming import publish_unheard
-from tests.proxy.test_subscriptions import texts
-from tests.proxy.virtual import VirtualProxy
+from tests.support.proxy_subscribers import publish_unheard, texts
+from tests.support.subscription_links import cluster, messages, open_link, report
+from tests.support.virtual_cluster import Cluster
+from tests.support.virtual_proxy import VirtualProxy
 
 __all__ = ["cluster"]
 

@@ -10,7 +10,7 @@ from ironkv.state.commands.costs.model import FREE
 from ironkv.state.commands.scripting.effects import MESSAGE, as_redis_commands
 from ironkv.state.commands.scripting.redis_call import Context
 from ironkv.state.commands.table import find
-from tests.node.virtual import Client, Cluster, Maker
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 SCRIPT = ["EVAL", "return redis.call('publish', 'c', 'm')", "0"]
 HEARD = [b"message", b"c", b"m"]

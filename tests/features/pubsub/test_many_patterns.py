@@ -10,7 +10,7 @@ from ironkv.features.pubsub import pattern_index
 from ironkv.features.pubsub.pattern_index import PatternIndex
 from ironkv.server.admission import ENTRY_WORK_NS
 from ironkv.state.commands.patterns import matcher
-from tests.node.virtual import Cluster, Maker
+from tests.support.virtual_cluster import Cluster, Maker
 
 PATTERNS = 100
 WRITES = 50

@@ -8,7 +8,7 @@ import pytest
 from ironkv.features.pubsub import throttle
 from ironkv.node.busy_signal import OTHER_WORK_S
 from ironkv.state.keyspace.observers import Cause
-from tests.node.virtual import Client, Cluster, Maker
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 import pytest
 
 from ironkv.admin.client.connection import encode
-from tests.node.virtual import Client, Maker, VirtualNode
+from tests.support.virtual_cluster import Client, Maker, VirtualNode
 
 SCRIPT = "redis.call('publish', 'c', 'one') redis.call('publish', 'c', 'two') return 'done'"
 

@@ -3,7 +3,7 @@
 import pytest
 
 from ironkv.admin.client.connection import encode
-from tests.node.virtual import Client, Cluster, Maker
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 
 @pytest.fixture

@@ -1,56 +1,16 @@
 """Pub/sub compared with a real redis-server: after each command, the bytes that every client receives."""
 
-import io
 import random
 from typing import Any
 
 import pytest
 
-from ironkv.admin.client.connection import encode
-from tests.node.beside_redis import RedisClient
-from tests.node.virtual import Client, Cluster, Maker
 from tests.state.commands.oracle import Oracle
-from tests.state.commands.wire import meaning, read_reply
+from tests.state.commands.wire import meaning
+from tests.support.pubsub_beside_redis import CLIENTS, Ours, Theirs, _replies
+from tests.support.virtual_cluster import Cluster, Maker
 
-CLIENTS = 4
 STEPS = 250
-
-
-class Theirs:
-    """Connections to a redis-server."""
-
-    def __init__(self, oracle: Oracle) -> None:
-        self._oracle = oracle
-        self._clients = [RedisClient(oracle) for _ in range(CLIENTS)]
-        oracle.ask([b"PING"])  # by its reply, Redis has accepted the connections
-
-    def step(self, who: int, words: list[bytes]) -> list[bytes]:
-        """Send a command and return what each connection receives."""
-        self._clients[who].raw(encode(words))
-        for _ in range(2):  # messages may be written after the first reply, but before the second
-            self._oracle.ask([b"PING"])
-        return [client.received() for client in self._clients]
-
-    def close(self) -> None:
-        for client in self._clients:
-            client.close()
-
-
-class Ours:
-    """Clients of an IronKV node."""
-
-    def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
-        self._clients = [cluster.leader().client() for _ in range(CLIENTS)]
-
-    def step(self, who: int, words: list[bytes]) -> list[bytes]:
-        before = [len(client.transport.sent) for client in self._clients]
-        self._clients[who].raw(encode(words))
-        self._cluster.settle()
-        return [self._since(client, n) for client, n in zip(self._clients, before, strict=True)]
-
-    def _since(self, client: Client, place: int) -> bytes:
-        return bytes(client.transport.sent[place:])
 
 
 @pytest.fixture
@@ -58,14 +18,6 @@ def cluster(make_cluster: Maker) -> Cluster:
     cluster = make_cluster(size=1).boot()
     cluster.elect()
     return cluster
-
-
-def _replies(data: bytes) -> list[bytes]:
-    stream = io.BytesIO(data)
-    found = []
-    while stream.tell() < len(data):
-        found.append(read_reply(stream)[0])
-    return found
 
 
 def _comparable(words: list[bytes], data: bytes) -> Any:

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tests.node.virtual import Client, Cluster, Maker
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 ELECTION_MS = 300
 

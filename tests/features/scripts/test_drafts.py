@@ -8,11 +8,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from ironkv.admin.client.connection import encode
-from tests.features.scripts.test_scripts import all_equal, run, send_script
-from tests.node.virtual import Cluster, VirtualNode
 from tests.state.commands.compare import written_out
 from tests.state.commands.strategies import GROUPS
 from tests.state.commands.strategies.common import KEYS, Args
+from tests.support.scripts import all_equal, run, send_script
+from tests.support.virtual_cluster import Cluster, VirtualNode
 
 CALL = "return redis.pcall(unpack(ARGV))"
 BESIDE = "redis.call('SET', 'other', 1) return ARGV[1] and redis.call(unpack(ARGV))"

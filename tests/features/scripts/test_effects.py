@@ -7,8 +7,8 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.errors import CommandError
 from ironkv.state.commands.table import TABLE
-from tests.features.scripts.test_scripts import all_equal
-from tests.node.virtual import Client, Cluster, VirtualNode
+from tests.support.scripts import all_equal
+from tests.support.virtual_cluster import Client, Cluster, VirtualNode
 
 LIBRARY = "#!lua name={}\nredis.register_function('f', function() return '{}' end)"
 

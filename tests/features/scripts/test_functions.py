@@ -1,12 +1,10 @@
 """Function libraries in a cluster: equal on all nodes after failovers, restarts and snapshots."""
 
-from typing import Any
-
 import pytest
 
-from ironkv.admin.client.connection import encode
 from ironkv.state.keyspace import slot_codec
-from tests.node.virtual import Client, Cluster, Maker, VirtualNode
+from tests.support.scripts import ask
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 TAIL = {"trailing_log_entries": 5, "trailing_log_bytes": 0}
 LIBRARY = """#!lua name=counters
@@ -18,13 +16,6 @@ end)
 redis.register_function{function_name='look', flags={'no-writes'}, callback=function(keys)
   return redis.call('GET', keys[1])
 end}"""
-
-
-def ask(client: Client, *words: str) -> Any:
-    """Send one request, whose words may contain spaces, and return the reply."""
-    client.raw(encode(words))
-    client.node.cluster.settle()
-    return client.take()[-1]
 
 
 def alike(cluster: Cluster) -> bool:

@@ -1,7 +1,7 @@
 """The local variables of a function library never show a call whose writes were discarded."""
 
-from tests.features.scripts.test_functions import ask
-from tests.node.virtual import Cluster, VirtualNode
+from tests.support.scripts import ask
+from tests.support.virtual_cluster import Cluster, VirtualNode
 
 ONCE = """#!lua name=once
 local seen = {}

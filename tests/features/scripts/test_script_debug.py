@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.node.virtual import Maker
+from tests.support.virtual_cluster import Maker
 
 DELETE = "EVAL return(redis.call('DEL','k')) 0"
 

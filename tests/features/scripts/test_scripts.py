@@ -18,24 +18,11 @@ from ironkv.state.commands.scripting.effects import EFFECTS
 from ironkv.state.commands.table import TABLE
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.machine import entry_codec
-from tests.node.virtual import Client, Cluster, Maker, VirtualNode
-from tests.versions import new_machine
+from tests.support.scripts import LONG, all_equal, run, send_script
+from tests.support.versions import new_machine
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
-LONG = "for i = 1, 60 do string.match(string.rep(':', 500), '.*:') end "
-"""Prefix that makes a script run in a thread. Each such match polls, which advances the clock by 2 ms."""
 WRITE_AND_LOOP = "redis.call('set', 'a', 1) while true do end"
-
-
-def send_script(client: Client, text: str, *keys: str, command: str = "EVAL") -> None:
-    client.raw(encode([command, text, str(len(keys)), *keys]))
-
-
-def run(client: Client, text: str, *keys: str, command: str = "EVAL") -> Any:
-    """Send a script, settle the cluster, and return the reply, or None if there is none yet."""
-    send_script(client, text, *keys, command=command)
-    client.node.cluster.settle()
-    (reply,) = client.take() or [None]
-    return reply
 
 
 def logged(node: VirtualNode, after: int) -> list[Any]:
@@ -47,12 +34,6 @@ def logged(node: VirtualNode, after: int) -> list[Any]:
                 if type(item) is list and item[0] == EFFECTS:
                     found += [each for each in item[1] if type(each) is list and each[0] != b"SCRIPT-TEXT"]
     return found
-
-
-def all_equal(cluster: Cluster) -> bool:
-    cluster.advance(200)
-    assert not any(node.state_machine.failed_effects for node in cluster.nodes.values())
-    return len({slot_codec.digest_of_keyspace(node.keyspace) for node in cluster.nodes.values()}) == 1
 
 
 # -- what is logged

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
-from tests.node.virtual import Client, Cluster, Maker
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 Chunks = Callable[[bytes, bytes], list[bytes]]
 """Returns the chunks that a client sends, given a valid header for lane 7 and number 12, and two INCRs."""

@@ -4,8 +4,8 @@ import pytest
 
 from ironkv.replication.writes import preparation
 from ironkv.server import admission
-from tests.features.sessions.test_sessions import Sender, cluster
-from tests.server.test_call_counts import calls_in
+from tests.support.call_counts import calls_in
+from tests.support.sessions import Sender, cluster
 
 __all__ = ["cluster"]
 

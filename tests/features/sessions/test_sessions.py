@@ -6,29 +6,9 @@ from ironkv.features.sessions import sessions
 from ironkv.state.machine import receipts
 from ironkv.state.tables import sessions as table
 from ironkv.state.tables.sessions import Sessions, Ticket
-from tests.node.virtual import Client, Cluster, Maker
-
-
-@pytest.fixture
-def cluster(make_cluster: Maker) -> Cluster:
-    cluster = make_cluster().boot()
-    cluster.elect("node1")
-    return cluster
-
-
-class Sender:
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
-        self.session = self.client().ask("IRONKV SESSION-OPEN")[0].decode()
-
-    def client(self) -> Client:
-        return self.cluster.leader().client()
-
-    def head(self, run: int, count: int) -> str:
-        return f"IRONKV SESSION-RUN {self.session} {self.cluster.leader().core.term} 0 {run} {count}"
-
-    def resume(self, run: int) -> str:
-        return f"IRONKV SESSION-RESUME {self.session} 0 {run}"
+from tests.support.sessions import Sender
+from tests.support.sessions import cluster as cluster
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 
 def test_every_node_names_the_leader_without_a_login(cluster: Cluster) -> None:

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from ironkv.state.machine.receipts import Receipt, Recorder
-from tests.node.virtual import Cluster, Maker
-from tests.proxy.virtual import VirtualProxy
+from tests.support.virtual_cluster import Cluster, Maker
+from tests.support.virtual_proxy import VirtualProxy
 
 pytestmark = pytest.mark.extended
 

@@ -8,8 +8,8 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from ironkv.state.commands.scripting import read_keys
-from tests.node.exceptions import PlantedMemoryError
-from tests.node.virtual import Client, Cluster, Maker, VirtualNode
+from tests.support.exceptions import PlantedMemoryError
+from tests.support.virtual_cluster import Client, Cluster, Maker, VirtualNode
 
 ALL = [b"invalidate", None]
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from tests.features.pubsub.test_pubsub_against_redis import CLIENTS, Ours, Theirs, _replies
-from tests.node.virtual import Cluster, Maker
 from tests.state.commands.oracle import Oracle
+from tests.support.pubsub_beside_redis import CLIENTS, Ours, Theirs, _replies
+from tests.support.virtual_cluster import Cluster, Maker
 
 STEPS = 200
 

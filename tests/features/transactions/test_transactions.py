@@ -10,7 +10,7 @@ import pytest
 
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.state.commands.table import Command
-from tests.node.virtual import Client, Cluster, Maker, VirtualNode, clusters
+from tests.support.virtual_cluster import Client, Cluster, Maker, VirtualNode, clusters
 
 ABORTED = "-EXECABORT Transaction discarded because of previous errors."
 

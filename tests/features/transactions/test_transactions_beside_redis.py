@@ -9,9 +9,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.node.beside_redis import Beside
-from tests.node.virtual import Maker, clusters
 from tests.state.commands.oracle import Oracle
+from tests.support.beside_redis import Beside
+from tests.support.virtual_cluster import Maker, clusters
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "30"))
 

@@ -24,9 +24,9 @@ from bench.loads import SteadyLoad
 from ironkv.admin.client.connection import info
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.testing import Cluster, Server, wait_for
-from tests import leader_loss
 from tests.modules.archive.helpers import ironkv, mark_of, restore, start_uploader, state_of
 from tests.modules.archive.s3 import S3Server
+from tests.support import leader_loss
 
 CALM: dict[str, dict[str, Any]] = {"raft": {"election_timeout_ms": 1000}}
 Result = tuple[bool, str]

@@ -1,10 +1,8 @@
 """The uploader among real nodes and shards that are down or frozen."""
 
-import subprocess
 import time
-from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -15,33 +13,14 @@ from ironkv.modules.archive.store.maintenance import RetentionPolicy
 from ironkv.modules.archive.store.objects import Archive
 from ironkv.modules.archive.store.source import NodeError, Source
 from ironkv.modules.archive.store.uploader import Uploader
-from ironkv.testing import Cluster, Node, Server, ShardedCluster, wait_for
-from tests.modules.archive.helpers import at_owner, catch_up, mark_of, start_uploader
+from ironkv.testing import Cluster, Server, ShardedCluster, wait_for
+from tests.modules.archive.helpers import at_owner, catch_up
+from tests.support.archives import uploading, wait_until_uploaded
 
 pytestmark = pytest.mark.system
 
 OF_SECOND = "a"
 """Key in a slot of the second of two shards."""
-
-
-@contextmanager
-def uploading(url: str, nodes: Sequence[Node], log: Path) -> Iterator[subprocess.Popen[bytes]]:
-    uploader = start_uploader(url, nodes, log, "--interval=0.1")
-    try:
-        yield uploader
-    finally:
-        uploader.kill()
-        uploader.wait()
-
-
-def wait_until_uploaded(node: Node) -> None:
-    def is_uploaded() -> bool:
-        mark = mark_of(node)
-        return mark.get("lag_seconds") == "0.0" and int(mark["uploaded_index"]) >= applied
-
-    with node.connect() as client:
-        applied = client.call("IRONKV", "ENTRIES", 1 << 40)[3]
-    wait_for(is_uploaded, f"the writes of {node.address} are uploaded", 60)
 
 
 @pytest.mark.slow

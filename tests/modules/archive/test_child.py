@@ -15,10 +15,10 @@ from ironkv.admin.client.connection import ErrorReply, info
 from ironkv.admin.local.nodes import NodeFileSettings
 from ironkv.testing import Cluster, Node, Server, ShardedCluster, wait_for
 from tests.modules.archive.helpers import at_owner, ironkv, mark_of, restore, state_of
-from tests.modules.archive.test_absent_nodes import wait_until_uploaded
-from tests.modules.archive.test_shards import restore as restore_shards
-from tests.modules.shards.cli.test_shard_directories import state_of as state_in
-from tests.server.test_tls import Authority
+from tests.support.archives import archiving, wait_until_uploaded
+from tests.support.certificates import Authority
+from tests.support.shard_directories import restore as restore_shards
+from tests.support.shard_directories import state_of as state_in
 
 pytestmark = [pytest.mark.system, pytest.mark.skipif(sys.platform != "linux", reason="it looks at /proc")]
 
@@ -26,10 +26,6 @@ pytestmark = [pytest.mark.system, pytest.mark.skipif(sys.platform != "linux", re
 @pytest.fixture
 def url(tmp_path: Path) -> str:
     return f"file://{tmp_path}/archive"
-
-
-def archiving(url: str, **more: object) -> dict[str, dict[str, object]]:
-    return {"archive": {"url": url, "interval_ms": 50, **more}}
 
 
 def child_of(node: Node) -> int:

@@ -6,7 +6,7 @@ import pytest
 
 from ironkv.cli.__main__ import main
 from ironkv.testing import Cluster
-from tests.modules.archive.test_child import archiving, wait_until_uploaded
+from tests.support.archives import archiving, wait_until_uploaded
 
 pytestmark = [pytest.mark.system, pytest.mark.extended]
 

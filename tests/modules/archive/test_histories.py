@@ -1,7 +1,6 @@
 """Real shards that are replaced or set back: what the archive has, and what a restore takes."""
 
 import shutil
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -10,8 +9,8 @@ from ironkv.admin.client.connection import ErrorReply, info
 from ironkv.state.slots import slot_of
 from ironkv.testing import Node, ShardedCluster, wait_for
 from tests.modules.archive.helpers import at_owner, ironkv
-from tests.modules.archive.test_shards import restore
-from tests.modules.shards.cli.test_shard_directories import state_of
+from tests.support.archives import now_ms
+from tests.support.shard_directories import restore, state_of
 
 OF_FIRST, OF_SECOND = "b", "a"
 """Keys in the slots of each of two shards."""
@@ -23,24 +22,6 @@ def stop_reason(node: Node) -> str:
             return info(client.call("INFO", "cluster")).get("shard_stopped", "")
     except OSError, ErrorReply:
         return ""
-
-
-def now_ms(*leaders: Node) -> int:
-    """Return a time that is after all earlier writes at these leaders, and before all later ones.
-
-    The clock of this process would not do. A leader sets its own clock at its election, and on a busy machine
-    that clock can be several milliseconds ahead.
-    """
-
-    def times_ms() -> Iterator[int]:
-        for leader in leaders:
-            with leader.connect() as client:
-                seconds, microseconds = client.call("TIME")
-            yield 1000 * int(seconds) + int(microseconds) // 1000
-
-    now = max(times_ms()) + 1
-    wait_for(lambda: min(times_ms()) > now, "all clocks have passed that time")
-    return now
 
 
 @pytest.mark.system

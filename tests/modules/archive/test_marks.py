@@ -16,7 +16,7 @@ from ironkv.storage.origins import Ancestry, Origin, write_origins
 from ironkv.storage.snapshots.store import Manifest
 from ironkv.web import metrics
 from ironkv.web.node_stats import collect_stats
-from tests.node.virtual import Cluster, Maker, VirtualNode, clusters
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode, clusters
 
 NO_TAIL = {"trailing_log_entries": 0, "trailing_log_bytes": 0}
 

@@ -7,8 +7,8 @@ import pytest
 
 from ironkv.testing import Server
 from tests.modules.archive.helpers import at_owner
-from tests.modules.archive.test_absent_nodes import uploading, wait_until_uploaded
-from tests.modules.archive.test_restored_clusters import histories_of, once, replace_data, restored, write
+from tests.support.archives import uploading, wait_until_uploaded
+from tests.support.restores import histories_of, once, replace_data, restored, write
 
 pytestmark = [pytest.mark.system, pytest.mark.extended]
 

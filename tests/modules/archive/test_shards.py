@@ -14,19 +14,13 @@ from ironkv.modules.migration.cli import import_target
 from ironkv.state.rdb import file
 from ironkv.state.slots import slot_of
 from ironkv.testing import Node, ShardedCluster, wait_for
-from tests.modules.archive.helpers import Ran, at_owner, ironkv, mark_of, start_uploader
-from tests.modules.shards.cli.test_shard_directories import state_of
-from tests.write_load import Pattern, WriteLoad
+from tests.modules.archive.helpers import at_owner, ironkv, mark_of, start_uploader
+from tests.support.shard_directories import restore, state_of
+from tests.support.write_load import Pattern, WriteLoad
 
 KEYS = 1_000
 COUNTERS = 40
 COUNTING = Pattern(counters=COUNTERS, sets=0, rest_s=0.005)
-
-
-def restore(source: object, nodes: Mapping[str, Node], into: Mapping[str, Path], *more: object) -> Ran:
-    words = [f"--into={name}/node1={path}" for name, path in into.items()]
-    first = f"--address=shard1/node1={nodes['shard1'].address}:{nodes['shard1'].settings.cluster_port}"
-    return ironkv("restore", source, "--cluster=new", *words, first, "--json", "-q", *more)
 
 
 def assert_whole(into: Mapping[str, Path], before: Mapping[str, int], after: Mapping[str, int]) -> None:

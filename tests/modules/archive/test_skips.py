@@ -7,7 +7,9 @@ import pytest
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.storage.codec import checksum_of
 from tests.modules.archive.helpers import ironkv
-from tests.modules.archive.test_copies import Shop, make, shop  # noqa: F401
+from tests.support.archive_copies import Shop
+from tests.support.archive_copies import make as make
+from tests.support.archive_copies import shop as shop
 
 pytestmark = pytest.mark.system
 
@@ -17,7 +19,7 @@ pytestmark = pytest.mark.system
 @pytest.mark.parametrize("is_last", [True, False], ids=["at the archive's end", "before it"])
 @pytest.mark.parametrize(("options", "expected"), [((), b"common"), (("--item", 2), b"common1")])
 def test_a_restore_does_not_bring_a_skipped_write_back(
-    shop: Shop,  # noqa: F811
+    shop: Shop,
     is_last: bool,
     options: tuple[object, ...],
     expected: bytes,

@@ -7,7 +7,7 @@ import pytest
 from ironkv.modules.archive.store.catalog import shown_time
 from ironkv.testing import Server
 from tests.modules.archive.helpers import catch_up, ironkv, restore, state_of, uploader_of
-from tests.modules.archive.test_uploader import catalog_of
+from tests.support.archives import catalog_of
 
 pytestmark = pytest.mark.system
 

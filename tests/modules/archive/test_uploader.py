@@ -44,6 +44,7 @@ from tests.modules.archive.helpers import (
     uploader_of,
 )
 from tests.modules.archive.s3 import S3Server
+from tests.support.archives import catalog_of
 
 NO_TAIL = {"snapshot": {"trailing_log_entries": 0, "trailing_log_bytes": 0, "undo_flush_s": 0}}
 
@@ -71,10 +72,6 @@ def client(node: Server) -> Iterator[Client]:
     with node.connect() as client:
         client.call("FLUSHALL")
         yield client
-
-
-def catalog_of(url: str) -> Catalog:
-    return Archive(Bucket(url)).catalog()
 
 
 def once(url: str, node: Node, *words: object) -> Any:

@@ -20,7 +20,7 @@ from ironkv.state.keyspace.slot_codec import digest_of_keyspace, encode_detached
 from ironkv.state.slots import slot_of
 from tests.profiles import scaled
 from tests.state.commands.local import Local
-from tests.state.rdb.test_hostile import sealed
+from tests.support.rdb_files import sealed
 
 SMALL = Layout.new(10, 0.01, 2, scales=True)
 

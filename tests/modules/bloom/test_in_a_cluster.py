@@ -11,9 +11,9 @@ from ironkv.modules.migration.cli.scan_source import Changes, ScanCopy
 from ironkv.modules.migration.commands import source_commands
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.tables.feature_level import BLOOM_FILTERS
-from tests.node.virtual import Cluster, VirtualNode
 from tests.state.commands.local import Local
-from tests.state.rdb.test_import_target import FakeAccess, Nodes
+from tests.support.import_target import FakeAccess, Nodes
+from tests.support.virtual_cluster import Cluster, VirtualNode
 
 
 def test_no_item_is_lost_by_a_failover_or_a_restart(cluster: Cluster) -> None:

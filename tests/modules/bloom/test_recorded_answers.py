@@ -8,8 +8,8 @@ import pytest
 
 from ironkv.admin.client.connection import encode
 from tests.modules.bloom.record import RECORDED
-from tests.node.virtual import VirtualNode
 from tests.state.commands.local import Local
+from tests.support.virtual_cluster import VirtualNode
 
 FOOTER = 12
 """Bytes of the RDB version, the checksum and the end of the line in a reply to DUMP."""

@@ -28,10 +28,10 @@ from ironkv.modules.feeds.client import FeedInfo, FeedRecord
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.testing import Cluster, wait_for
-from tests import leader_loss
 from tests.modules.archive.helpers import ironkv, restore, state_of
 from tests.modules.feeds.copies import Args, CopyingReader, EntryByEntry
 from tests.modules.feeds.trials import DATABASE, REFUSED, TRIALS, TrialWriter
+from tests.support import leader_loss
 
 TIMERS: Final = 1
 CACHE: Final = 3

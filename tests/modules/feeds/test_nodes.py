@@ -6,9 +6,9 @@ import pytest
 
 from ironkv.state.slots import slot_of
 from tests.modules.shards.node.conftest import first, second, shards
-from tests.modules.shards.node.virtual import Shard, Shards
 from tests.node.conftest import cluster, make_cluster
-from tests.node.virtual import Client, Cluster
+from tests.support.virtual_cluster import Client, Cluster
+from tests.support.virtual_shards import Shard, Shards
 
 __all__ = ["cluster", "first", "make_cluster", "second", "shards"]
 

@@ -20,7 +20,7 @@ from ironkv.modules.feeds.client import FeedInfo
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.testing import Cluster, wait_for
 from tests.modules.feeds import campaign
-from tests.modules.shards.cli.test_shards import settings as shard_settings
+from tests.support.shard_directories import settings as shard_settings
 
 pytestmark = pytest.mark.system
 

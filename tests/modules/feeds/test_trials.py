@@ -9,8 +9,8 @@ from ironkv.state.machine.state_machine import StateMachine
 from tests.modules.feeds.copies import EntryByEntry
 from tests.modules.feeds.trials import FORMS, LOAD_SCRIPTS, REFUSED, TRIALS, clearing
 from tests.node.conftest import make_cluster
-from tests.node.virtual import Maker, encode
 from tests.profiles import scaled
+from tests.support.virtual_cluster import Maker, encode
 
 __all__ = ["make_cluster"]
 

@@ -23,7 +23,7 @@ from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.writer import string
 from ironkv.state.types.write_limits import WriteLimits
 from tests.state.commands.local import Local
-from tests.state.rdb.test_hostile import sealed
+from tests.support.rdb_files import sealed
 
 
 def holding(document: str | bytes) -> Local:

@@ -17,8 +17,8 @@ from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables import feature_level
 from ironkv.state.types.value_types import VALUE_TYPES
-from tests.node.virtual import Cluster, VirtualNode
 from tests.state.commands.local import Local
+from tests.support.virtual_cluster import Cluster, VirtualNode
 
 DEEP = "[" * 60 + "]" * 60
 DOUBLING = "$" + "[0,0]" * 60

@@ -14,8 +14,8 @@ from ironkv.state.commands.table import check_failed, find
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace, reread
 from ironkv.state.rdb import payload
 from ironkv.state.types.write_limits import WriteLimits
-from tests.node.virtual import Cluster, Maker, VirtualNode
 from tests.state.commands.local import Local
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 LIMIT = 100
 TOO_LARGE = f"ERR a JSON document may have at most {LIMIT} bytes (limits.max_json_document_bytes)"

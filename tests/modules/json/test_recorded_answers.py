@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 from ironkv.admin.client.connection import encode
-from tests.node.virtual import VirtualNode
 from tests.state.commands.local import Local
+from tests.support.virtual_cluster import VirtualNode
 
 FAULTS_OF_REDIS = [["JSON.CLEAR", "k", "['a'][0][0][1]"], ["JSON.GET", "k"]]
 """Redis fails with "bad object" for an element of an array that has only numbers. IronKV sets it to 0."""

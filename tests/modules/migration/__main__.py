@@ -18,9 +18,9 @@ from ironkv.admin.client.connection import info
 from ironkv.cli.__main__ import main as ctl
 from ironkv.modules.migration.cli.comparison import ACCEPT
 from ironkv.testing import Cluster, Sections, wait_for
-from tests import leader_loss
 from tests.modules.migration.source_server import PASSWORD, SourceServer, running_source
 from tests.modules.migration.workload import VOLATILE_S, Load, differences, fill, wait_until_replaceable
+from tests.support import leader_loss
 
 SOON_S = 20
 """Maximum seconds until a key expires that does not outlive the migration."""

@@ -10,9 +10,10 @@ from ironkv.modules.migration.client.sentinel_poller import SentinelPoller
 from ironkv.modules.migration.client.sentinels import SentinelView
 from ironkv.modules.migration.commands.follow import EffectKind
 from ironkv.modules.migration.node import importer, read_gate
-from ironkv.modules.migration.node.source import Received, SourceLink
-from tests.node.virtual import Cluster, Maker, VirtualNode
-from tests.versions import NEW, OLD
+from ironkv.modules.migration.node.source import SourceLink
+from tests.support.migration_links import begin_transfer, link_of, post, status
+from tests.support.versions import NEW, OLD
+from tests.support.virtual_cluster import Cluster, Maker
 
 FOLLOW = "IRONKV FOLLOW a 1 SENTINELS orders 5 s1:1,s2:1,s3:1"
 A5 = SentinelView("a", 1, 5)
@@ -30,35 +31,12 @@ def cluster(make_cluster: Maker, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     return cluster.advance(1_000)
 
 
-def link_of(cluster: Cluster) -> Any:
-    return cluster.leader().parts.migration._link
-
-
-def status(node: VirtualNode) -> dict[str, str]:
-    return info(node.client().ask("INFO migration")[0])
-
-
 def answer(cluster: Cluster, *answers: SentinelView | str | None) -> None:
     """Let the Sentinels give these answers for a while."""
     for _ in range(8):
         if (poller := cluster.leader().parts.migration._poller) is not None:
             poller._answers[:] = answers
         cluster.advance(200)
-
-
-def post(cluster: Cluster, kind: EffectKind, *values: Any) -> None:
-    link = link_of(cluster)
-    link._posted += 1
-    link._post(link, Received(kind, [*values]))
-    link.heard_s = cluster.now / 1000.0
-    cluster.advance(300)
-
-
-def begin_transfer(cluster: Cluster) -> None:
-    link = link_of(cluster)
-    link.copies = True
-    post(cluster, EffectKind.BEGIN, link._new_token)
-    link.token = link._new_token
 
 
 def end_transfer(cluster: Cluster, value: bytes = b"1") -> None:

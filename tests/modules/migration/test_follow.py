@@ -1,7 +1,6 @@
 """State of a migration: which effects apply, who may write, and when keys expire."""
 
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
@@ -13,52 +12,10 @@ from ironkv.modules.migration.commands.follow import SOURCE, EffectKind, parse_f
 from ironkv.modules.migration.node.memory import PartWrites
 from ironkv.modules.migration.state.migration import READ_ONLY, Phase
 from ironkv.state.commands.admin.slowlog import without_secrets
-from ironkv.state.commands.scripting.effects import EFFECTS, as_redis_commands
+from ironkv.state.commands.scripting.effects import as_redis_commands
 from ironkv.state.keyspace import slot_codec
-from ironkv.state.machine import entry_codec
-from ironkv.state.machine.state_machine import StateMachine
-from tests.state.types.test_compression import fill
-from tests.state.types.test_packing import structures
-
-NOW = 1_800_000_000_000
-TOKEN = b"12345678"
-REPLID = b"a" * 40
-
-
-class Replica:
-    """A state machine with a log of its own."""
-
-    def __init__(self) -> None:
-        self.machine = StateMachine()
-        self.keyspace = self.machine.keyspace
-
-    def run(self, *items: Any, now_ms: int = NOW) -> list[Any]:
-        """Apply one entry through its encoded form, and return the replies."""
-        data = entry_codec.encode(now_ms, [_logged(item) for item in items])
-        index = self.machine.applied + 1
-        return self.machine.run(index, *entry_codec.decode(data))
-
-    def source(self, kind: EffectKind, guard: Any, *values: Any, now_ms: int = NOW) -> None:
-        self.run([EFFECTS, [[SOURCE, int(kind), guard, *values]]], now_ms=now_ms)
-
-    def follow(self, *, offset: int = 100) -> None:
-        """Follow a source without keys."""
-        assert str(self.run("IRONKV FOLLOW redis 6379")[0]) == "Status(b'OK')"
-        assert self.keyspace.tables.migration is not None
-        self.source(EffectKind.BEGIN, self.keyspace.tables.migration.number, TOKEN)
-        self.source(EffectKind.FOLLOW, TOKEN, 0, REPLID, offset, [])
-
-    def stream(self, begin: int, end: int, *lines: str, now_ms: int = NOW) -> None:
-        self.source(
-            EffectKind.COMMANDS, TOKEN, begin, end, 0, [_logged(line) for line in lines], now_ms=now_ms
-        )
-
-    def get(self, key: bytes) -> Any:
-        return self.keyspace.database(0).find(key)
-
-
-def _logged(item: Any) -> Any:
-    return item.encode().split() if isinstance(item, str) else item
+from tests.support.migration_links import NOW, TOKEN, Replica
+from tests.support.values import fill, structures
 
 
 @pytest.fixture

@@ -17,10 +17,9 @@ from ironkv.state.rdb import file, payload
 from ironkv.state.types.write_limits import WriteLimits
 from ironkv.testing import Server
 from tests.modules.migration.redis_with_modules import ScriptedRedis
-from tests.modules.migration.test_failovers import link_of, post, status
-from tests.modules.migration.test_follow import REPLID, TOKEN
-from tests.node.virtual import Maker
-from tests.state.rdb.test_import_target import FakeAccess, Nodes
+from tests.support.import_target import FakeAccess, Nodes
+from tests.support.migration_links import REPLID, TOKEN, link_of, post, status
+from tests.support.virtual_cluster import Maker
 
 SETTING = "limits.max_json_document_bytes"
 NAMED = f'larger than {SETTING}: "b" in database 0 (300 bytes), "a" in database 0 (101 bytes)'

@@ -39,9 +39,8 @@ from tests.modules.migration.redis_with_modules import (
 )
 from tests.modules.migration.source_server import running_source
 from tests.modules.migration.states import empty
-from tests.modules.migration.test_failovers import link_of, post, status
-from tests.modules.migration.test_follow import REPLID, TOKEN, Replica
-from tests.node.virtual import Maker
+from tests.support.migration_links import REPLID, TOKEN, Replica, link_of, post, status
+from tests.support.virtual_cluster import Maker
 
 FILTERED = USERS._replace(name="adults", rule=[*USERS.rule, "filter", "@age>17"], aliases=())
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.modules.queues.test_watch import client, single
 from tests.modules.queues.watching import MINUTE, SECOND, table
+from tests.support.queue_watch import client, single
 
 __all__ = ["client", "single"]
 pytestmark = pytest.mark.extended

@@ -12,20 +12,10 @@ from ironkv.replication.peers import channel, wire
 from ironkv.state.slots import slot_of
 from tests.modules.queues.watching import MINUTE, SECOND, declare_celery, fields, table, warnings
 from tests.modules.shards.node.conftest import first, second, shards
+from tests.support.queue_watch import client as client
+from tests.support.queue_watch import single as single
 
 __all__ = ["first", "second", "shards"]
-
-
-@pytest.fixture
-def single(make_cluster):
-    made = make_cluster(1).boot()
-    made.elect()
-    return made
-
-
-@pytest.fixture
-def client(single):
-    return single.leader().client()
 
 
 def test_a_queue_without_workers_is_stuck_after_five_minutes_until_a_job_is_taken(single, client):

@@ -13,7 +13,7 @@ from ironkv.modules.shards.node import messages as between_shards
 from ironkv.raft import messages as raft
 from ironkv.replication.peers import wire
 from ironkv.replication.peers.channel import Channel, PeerMessage
-from tests.replication import test_comparison
+from tests.support.differing_replicas import check_repair_of_a_follower
 
 LATER = [b"a field of a later version"]
 SAMPLES = {
@@ -114,4 +114,4 @@ def test_a_published_message():
 def test_the_messages_of_comparisons_and_snapshot_transfers(make_cluster, monkeypatch):
     original = wire.snapshot_part
     monkeypatch.setattr(wire, "snapshot_part", lambda content: original([*content, *LATER]))
-    test_comparison.test_a_follower_that_differs_fetches_the_state_again(make_cluster)
+    check_repair_of_a_follower(make_cluster)

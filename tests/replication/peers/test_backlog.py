@@ -7,7 +7,7 @@ import pytest
 
 from ironkv.features.pubsub.throttle import CREDIT_BYTES
 from ironkv.replication.peers.backlog import BACKLOG_BYTES, LinkBacklog, must_publishers_wait
-from tests.node.virtual import VirtualClock
+from tests.support.virtual_cluster import VirtualClock
 
 MB = 1_000_000
 STEP_S = 0.02

@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.replication.peers.test_probes import End, free_ports, run, until
+from ironkv.testing import free_ports
+from tests.support.peer_links import End, run, until
 
 
 @pytest.mark.system

@@ -10,7 +10,7 @@ from ironkv.raft.messages import Append, Entry, EntryKind
 from ironkv.replication.peers import connections, peer_link
 from ironkv.system import failures
 from ironkv.testing import free_ports
-from tests.replication.peers.test_links import End, ends, run, until
+from tests.support.peer_links import End, ends, run, until
 
 pytestmark = pytest.mark.system
 

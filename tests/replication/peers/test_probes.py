@@ -13,7 +13,7 @@ from ironkv.raft.messages import Append, Entry, PreVote
 from ironkv.replication.peers.probes import BUSY_LIMIT_S, CpuTimer, PeerProber
 from ironkv.system import clock
 from ironkv.testing import free_ports, wait_for
-from tests.replication.peers.test_links import End, run, until
+from tests.support.peer_links import End, run, until
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import pytest
 from ironkv.raft.messages import Vote
 from ironkv.replication.peers import backlog, wire
 from ironkv.system.hangup import is_window_closed
-from tests.replication.peers.test_links import before_b, ends, run, until
+from tests.support.peer_links import before_b, ends, run, until
 
 pytestmark = pytest.mark.system
 

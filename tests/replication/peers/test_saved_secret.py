@@ -1,6 +1,5 @@
 """The encoding of the cluster secret's file does not matter, and no older node is locked out."""
 
-import codecs
 import itertools
 
 import pytest
@@ -8,21 +7,7 @@ import pytest
 from ironkv.replication.peers.identity import Identity
 from ironkv.replication.peers.secret import is_join_proof, join_proof
 from ironkv.state.tables.feature_level import LEVEL
-
-TEXT = "0123456789abcdef0123"
-FILES = [
-    f"{TEXT}\n".encode(),
-    codecs.BOM_UTF8 + f"{TEXT}\r\n".encode(),
-    codecs.BOM_UTF16_LE + f"{TEXT}\r\n".encode("utf-16-le"),
-    codecs.BOM_UTF16_BE + f"{TEXT}\n".encode("utf-16-be"),
-]
-RAW = [
-    bytes(range(128, 160)),
-    bytes(range(32)) + b"\n",
-    codecs.BOM_UTF16_LE + bytes(range(65, 96)),
-    "password".encode("utf-16"),  # long enough only with its zero bytes
-]
-OLD = b"the secret before the rotation"
+from tests.support.secret_files import FILES, OLD, RAW, TEXT
 
 
 def accepts(known, proved):

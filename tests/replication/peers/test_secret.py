@@ -9,7 +9,7 @@ import pytest
 from ironkv.replication.peers import connections, wire
 from ironkv.replication.peers.secret import check_nonce, check_proof, nonce, proof
 from ironkv.testing import free_ports
-from tests.replication.peers.test_links import TIMEOUT_S, End, run, until
+from tests.support.peer_links import TIMEOUT_S, End, run, until
 
 SECRET = b"correct horse battery staple"
 

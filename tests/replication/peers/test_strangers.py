@@ -28,9 +28,9 @@ from ironkv.replication.peers import wire
 from ironkv.system import tls
 from ironkv.testing import Server, free_ports
 from ironkv.web.peer_client import PeerClient
-from tests.modules.shards.node.test_shard_links import Inbox
-from tests.replication.peers.test_links import End, until
-from tests.server.test_tls import Authority
+from tests.support.certificates import Authority
+from tests.support.peer_links import End, until
+from tests.support.slot_moves import Inbox
 
 pytestmark = pytest.mark.system
 

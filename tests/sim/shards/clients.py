@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from ironkv.errors import SLOT_IS_MOVING
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.slots import slot_of
-from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.shards.machine import Machine, Task
 from tests.sim.whole.history import History, Op
 from tests.sim.whole.world import WALL_MS
+from tests.support.virtual_cluster import Error
 
 if TYPE_CHECKING:
     from tests.sim.shards.cluster import Cluster, Shard

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Final
 from ironkv.modules.shards.machine.effects import SetMembers
 from ironkv.modules.shards.node.gate import SlotGate
 from ironkv.state.slot_ranges import format_ranges
-from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.shards.checks import REST_MS
 from tests.sim.shards.clients import MOVING_SLOTS, SLOTS_IN_USE, tag_of
 from tests.sim.shards.machine import Machine, Task
+from tests.support.virtual_cluster import Error
 
 if TYPE_CHECKING:
     from tests.sim.shards.cluster import Cluster, Shard

@@ -12,9 +12,9 @@ from ironkv.modules.shards.node.export import SKEW_MAX_MS
 from ironkv.modules.shards.node.own_log import OwnLog
 from ironkv.modules.shards.state.shard_map import Move
 from ironkv.state.slot_ranges import slots_in
-from tests.node.exceptions import Planted, PlantedMemoryError
 from tests.sim.checks import must
 from tests.sim.shards.machine import CLUSTER_PORTS, HOST, Machine, Task
+from tests.support.exceptions import Planted, PlantedMemoryError
 
 if TYPE_CHECKING:
     from tests.sim.shards.cluster import Cluster, Shard

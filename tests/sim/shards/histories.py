@@ -17,12 +17,12 @@ from ironkv.modules.shards.state.shard_map import ShardMap
 from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.keyspace.observers import Observers
 from ironkv.state.slot_ranges import bits_of
-from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.shards.checks import REST_MS
 from tests.sim.shards.clients import MOVING_SLOTS, SLOTS_IN_USE, tag_of
 from tests.sim.shards.machine import Machine, Task
 from tests.sim.whole.lmdb import Disk
+from tests.support.virtual_cluster import Error
 
 if TYPE_CHECKING:
     from tests.sim.shards.cluster import Cluster, Shard

@@ -17,14 +17,14 @@ from ironkv.server.connection import Connection
 from ironkv.state.tables import feature_level
 from ironkv.storage import codec
 from ironkv.storage.io_thread import Done
-from tests.node.stopping import VirtualStop
-from tests.node.virtual import Error, OpenNode, Transport
 from tests.sim.checks import Violation
 from tests.sim.whole import threads
 from tests.sim.whole.callers import encode
 from tests.sim.whole.computer import Broken, Loop
 from tests.sim.whole.lmdb import Disk, PowerCut
 from tests.sim.whole.world import WALL_MS, Timer
+from tests.support.stopping import VirtualStop
+from tests.support.virtual_cluster import Error, OpenNode, Transport
 
 if TYPE_CHECKING:
     from tests.sim.shards.cluster import Shard

@@ -6,10 +6,10 @@ from ironkv.modules.shards.machine.effects import Part
 from ironkv.modules.shards.node import export
 from ironkv.modules.shards.node.messages import Body, PartOffer
 from ironkv.state.slot_ranges import format_ranges
-from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.shards.clients import MOVING_SLOTS, tag_of
 from tests.sim.shards.machine import Machine, Task
+from tests.support.virtual_cluster import Error
 
 if TYPE_CHECKING:
     from tests.sim.shards.cluster import Cluster, Shard

@@ -25,14 +25,14 @@ from ironkv.server.connection import Connection
 from ironkv.state.commands.keys.scan import slot_of_cursor
 from ironkv.state.slots import slot_of
 from ironkv.system.failures import FailureLog
-from tests.node.virtual import Error
-from tests.proxy.sockets import End, joined
 from tests.sim.checks import must
 from tests.sim.shards.access import PASSWORD
 from tests.sim.shards.clients import FORMS, SLOTS_IN_USE, tag_of
 from tests.sim.shards.machine import HOST, Machine, Task, Wait
 from tests.sim.whole.callers import encode
 from tests.sim.whole.history import Op
+from tests.support.sockets import End, joined
+from tests.support.virtual_cluster import Error
 
 if TYPE_CHECKING:
     from tests.sim.shards.cluster import Cluster, Shard

@@ -7,9 +7,9 @@ any node had applied before the request, because the uploader takes less for a c
 from typing import TYPE_CHECKING
 
 from ironkv.modules.archive.store.objects import unpack_entries
-from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.whole.callers import Caller, Request
+from tests.support.virtual_cluster import Error
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster

@@ -7,8 +7,8 @@ in the same output. A large output takes several writes.
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from tests.node.virtual import Error
 from tests.sim.checks import must
+from tests.support.virtual_cluster import Error
 
 if TYPE_CHECKING:
     from tests.sim.whole.callers import Request

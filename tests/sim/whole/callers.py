@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Any
 import hiredis
 
 from ironkv.server.connection import Connection
-from tests.node.virtual import Error, Transport
 from tests.serial.operations import shown
 from tests.sim.checks import must
 from tests.sim.whole.history import Op
 from tests.sim.whole.refusals import check_refusal_of_node, is_refusal
+from tests.support.virtual_cluster import Error, Transport
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster

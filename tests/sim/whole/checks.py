@@ -39,7 +39,6 @@ from ironkv.state.keyspace.slot_codec import encode_globals, encode_slot
 from ironkv.state.tables import sessions
 from ironkv.state.tables.sessions import KEPT_MS
 from ironkv.storage import codec
-from tests import versions
 from tests.recount import RECOUNTED_EVERY, check_size
 from tests.sim.checks import must
 from tests.sim.describe import members as shown
@@ -50,6 +49,7 @@ from tests.sim.whole.intruder import INTRUDER
 from tests.sim.whole.lmdb import Disk
 from tests.sim.whole.secret_replies import SECRET
 from tests.sim.whole.subscribers import Messages
+from tests.support import versions
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster

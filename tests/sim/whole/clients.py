@@ -3,13 +3,13 @@
 from typing import TYPE_CHECKING, Any
 
 from ironkv.server import connection
-from tests.node.virtual import Error
 from tests.server.long_reads import OUT_OF_MEMORY, is_ended
 from tests.sim.checks import must
 from tests.sim.whole import scenes
 from tests.sim.whole.caches import Cache
 from tests.sim.whole.callers import FIRST_PORT, Caller, Request, Wire
 from tests.sim.whole.history import LIMIT, LOCK_MS, Op
+from tests.support.virtual_cluster import Error
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -26,7 +26,7 @@ NOT_YET = (
     "unknown command 'mARK'",
     "Unknown Redis command called",
 )
-"""Errors that MARK may get during an upgrade (`tests.versions`)."""
+"""Errors that MARK may get during an upgrade (`tests.support.versions`)."""
 SETTLED_MS = 500.0
 """Time after a storm from which a leader must answer every request. A follower may have to catch up first."""
 KEY_OPS = 40

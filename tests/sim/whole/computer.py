@@ -19,14 +19,14 @@ from ironkv.replication.scheduler import Scheduler
 from ironkv.replication.wiring import Wiring
 from ironkv.state.tables import feature_level
 from ironkv.storage import codec
-from tests import versions
-from tests.node.virtual import OpenNode
 from tests.sim import describe
 from tests.sim.checks import Violation, must
 from tests.sim.whole import founding, lifecycle, relocation, threads
 from tests.sim.whole.lmdb import Disk, PowerCut, Table
 from tests.sim.whole.membership import Joiner
 from tests.sim.whole.world import WALL_MS, Timer
+from tests.support import versions
+from tests.support.virtual_cluster import OpenNode
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster

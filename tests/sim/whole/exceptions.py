@@ -16,7 +16,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.errors import FatalError, FatalInternalError, reply_for
-from tests.node.exceptions import (
+from tests.sim.checks import must
+from tests.sim.whole import seeds
+from tests.support.exceptions import (
     BackgroundCountdown,
     Countdown,
     Planted,
@@ -25,8 +27,6 @@ from tests.node.exceptions import (
     raising,
     raising_in_marked_requests,
 )
-from tests.sim.checks import must
-from tests.sim.whole import seeds
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster

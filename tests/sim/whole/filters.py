@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.slots import slot_of
-from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.whole.callers import Request
 from tests.sim.whole.clients import SCRIPT
 from tests.sim.whole.inspection import database_of
 from tests.sim.whole.sole_writer import SoleWriter, is_error
+from tests.support.virtual_cluster import Error
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster

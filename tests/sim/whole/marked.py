@@ -1,4 +1,4 @@
-"""Marked requests: they crash or stall whichever node runs them (`tests.node.marks`).
+"""Marked requests: they crash or stall whichever node runs them (`tests.support.marks`).
 
 Each is sent on a connection of its own: to the leader, to a follower or to the proxy. Its client may wait for
 the replies, close its sending side, or leave. These are the checks (`request_rules.retry_limit`):
@@ -17,12 +17,12 @@ import hiredis
 
 from ironkv.proxy.client.client import ProxyClient
 from ironkv.server.client import Client
-from tests.node.marks import MARK, watch_marks
-from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.whole.callers import encode
 from tests.sim.whole.computer import Computer, Crash, Process
 from tests.sim.whole.refusals import check_refusal_of_node, is_refusal
+from tests.support.marks import MARK, watch_marks
+from tests.support.virtual_cluster import Error
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster

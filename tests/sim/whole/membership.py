@@ -6,9 +6,9 @@ from ironkv.admin.client.connection import maps
 from ironkv.node.join import parse_members
 from ironkv.raft.configuration import Configuration
 from ironkv.replication.peers.secret import join_proof
-from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.whole.callers import FIRST_PORT, Caller, Request
+from tests.support.virtual_cluster import Error
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster

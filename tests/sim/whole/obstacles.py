@@ -11,9 +11,9 @@ from ironkv.features.limits.rate_limits import Allowance
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.server.connection import TOO_MANY_CLIENTS, Connection
 from ironkv.state.commands.table import TABLE
-from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.whole.subscribers import SequentialClient
+from tests.support.virtual_cluster import Error
 
 if TYPE_CHECKING:
     from tests.sim.whole.computer import Computer

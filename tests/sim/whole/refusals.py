@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from ironkv.request_rules.retry_limit import NOT_REPEATED
-from tests.node.virtual import Error
 from tests.sim.checks import must
+from tests.support.virtual_cluster import Error
 
 if TYPE_CHECKING:
     from tests.sim.whole.computer import Computer

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ironkv.proxy.client.client_socket import ClientSocket
 from ironkv.proxy.core import TICK_S, ProxyCore
 from ironkv.proxy.handover import Handover
-from tests.proxy.replacement import continue_in
+from tests.support.proxy_replacement import continue_in
 
 if TYPE_CHECKING:
     from tests.sim.whole.proxies import Proxies

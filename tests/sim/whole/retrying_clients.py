@@ -13,12 +13,12 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from ironkv.request_rules import outage
-from tests.proxy.sockets import End
-from tests.proxy.virtual import FAIL_FAST_PORT, PORT
 from tests.sim.checks import must
 from tests.sim.whole import outages
 from tests.sim.whole.callers import Caller, Request, encode
 from tests.sim.whole.tcp import Tcp
+from tests.support.sockets import End
+from tests.support.virtual_proxy import FAIL_FAST_PORT, PORT
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster

@@ -8,10 +8,10 @@ import re
 from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.state.machine.receipts import WITHHELD
-from tests.node.virtual import Error
 from tests.sim.checks import must
 from tests.sim.whole.callers import Request
 from tests.sim.whole.sole_writer import SoleWriter, is_error
+from tests.support.virtual_cluster import Error
 
 if TYPE_CHECKING:
     import random

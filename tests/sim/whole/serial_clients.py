@@ -5,7 +5,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ironkv.state.tables.feature_level import LEVEL
-from tests.node.virtual import Error
 from tests.serial import replay
 from tests.serial.grammar import Scale
 from tests.serial.operations import Operation, Outcome, Session
@@ -15,6 +14,7 @@ from tests.sim.whole import seeds
 from tests.sim.whole.bystanders import BYSTANDERS, Bystander
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.troubles import Weather
+from tests.support.virtual_cluster import Error
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster

@@ -3,10 +3,10 @@
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Any, Final
 
-from tests.node.virtual import Error
 from tests.sim.whole import scenes
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.clients import NOT_DONE, NOT_YET
+from tests.support.virtual_cluster import Error
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster

@@ -21,7 +21,7 @@ from ironkv.raft.messages import Message
 from ironkv.replication.peers import connections, links, peer_link, probes
 from ironkv.system.hangup import is_delivering
 from ironkv.system.keepalive import unacknowledged_s
-from tests.node.virtual import Socket
+from tests.support.virtual_cluster import Socket
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster

@@ -22,8 +22,8 @@ from tests.profiles import scaled
 from tests.state.commands import syntax
 from tests.state.commands.compare import CHANGE_FEEDS, NOT_IN_REDIS, agree, is_refused_before_the_log
 from tests.state.commands.oracle import Listener, Oracle, running_oracle
-from tests.state.commands.test_events import Recorder
 from tests.state.commands.wire import ErrorReply, items_of, meaning
+from tests.support.keyspace_events import Recorder
 
 SEQUENCES = scaled(int(os.environ.get("IRONKV_EXAMPLES", "100")), in_ci=20)
 """Sequences for each group of commands."""

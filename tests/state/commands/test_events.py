@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Iterator
-from itertools import compress
 from typing import Any
 
 import pytest
@@ -12,21 +11,15 @@ from ironkv.errors import CommandError, ReplyError
 from ironkv.resp.keyspace_events import UNANNOUNCED
 from ironkv.state.commands.registry import WRITE_HANDLERS  # noqa: F401  (fills the table)
 from ironkv.state.commands.table import Route, find
-from ironkv.state.keyspace import slot_codec
-from ironkv.state.keyspace.keyspace import Database
-from ironkv.state.slots import SLOTS
-from ironkv.state.types.value_types import CLASS_OF
 from tests.state.commands.compare import written_out
 from tests.state.commands.local import Local
 from tests.state.commands.oracle import Listener, Oracle, running_oracle
 from tests.state.commands.strategies import SEQUENCES
 from tests.state.commands.strategies.common import Args
-from tests.state.keyspace.observing import observe
+from tests.support.keyspace_events import Recorder, Told
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "300"))
 
-Told = tuple[int, bytes, bytes]
-"""Event as (database, event, key)."""
 
 WHOLE = frozenset((b"FLUSHALL", b"FLUSHDB", b"SWAPDB"))
 SILENT = frozenset((b"XACK", b"XCLAIM", b"XAUTOCLAIM", b"XREADGROUP"))
@@ -42,30 +35,6 @@ def listener() -> Iterator[tuple[Oracle, Listener]]:
         listener = oracle.listener(b"__keyevent@*")
         yield oracle, listener
         listener.close()
-
-
-class Recorder(Local):
-    """Local keyspace that records its events."""
-
-    def __init__(self, now_ms: int | None = None) -> None:
-        super().__init__(now_ms)
-        self.told: list[Told] = []
-        self.observer = observe(self.keyspace, self._hear)
-
-    def _hear(self, db: Database, event: bytes, key: bytes) -> None:
-        assert event in CLASS_OF or event == UNANNOUNCED, event
-        self.told.append((db.index, event, key))
-
-    def image(self) -> dict[tuple[int, bytes], list[bytes]]:
-        """Return every key with its encoded value and deadline."""
-        found = {}
-        for db in self.keyspace.used():
-            for slot in compress(range(SLOTS), db.values):
-                deadlines = db.deadlines[slot]
-                for key, value in db.values[slot].items():
-                    mortal = {key: deadlines[key]} if deadlines and key in deadlines else None
-                    found[db.index, key] = list(slot_codec.encode_slot({key: value}, mortal))
-        return found
 
 
 def _meant(told: list[Told]) -> list[Told]:

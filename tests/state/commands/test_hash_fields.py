@@ -20,7 +20,7 @@ from tests.state.commands.compare import written_out
 from tests.state.commands.local import Local
 from tests.state.commands.strategies import hash_fields, hashes
 from tests.state.commands.strategies.common import Args
-from tests.state.commands.test_events import Recorder
+from tests.support.keyspace_events import Recorder
 
 NOW_MS = 1_700_000_000_000
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "250"))

@@ -9,7 +9,7 @@ from tests.state.commands.local import Local
 from tests.state.commands.oracle import Oracle
 from tests.state.commands.strategies import newer
 from tests.state.commands.strategies.common import Args, call, several
-from tests.state.commands.test_against_redis import EXAMPLES
+from tests.support.example_counts import EXAMPLES
 
 keys = newer.keys
 OLDER = [

@@ -11,7 +11,7 @@ from ironkv.state.keyspace.keyspace import SWEEP_SLOTS, Keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.types.value_types import STRING, VALUE_TYPES
 from tests.state.commands.local import Local
-from tests.state.types.test_value_types import KEY, holding
+from tests.support.value_samples import KEY, holding
 
 COUNT = 1_500
 STRUCTURES = [name for name in VALUE_TYPES if name != STRING.name]

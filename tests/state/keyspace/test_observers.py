@@ -8,10 +8,10 @@ from ironkv.modules.shards.state.shard_map import Shard, ShardMap
 from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.keyspace.keyspace import Keyspace
 from tests.node.conftest import make_cluster  # noqa: F401
-from tests.node.virtual import Maker
 from tests.sim.mirror import Mirror
 from tests.state.commands.local import Local
 from tests.state.keyspace.observing import observe
+from tests.support.virtual_cluster import Maker
 
 
 def test_the_keyspace_has_few_attributes() -> None:

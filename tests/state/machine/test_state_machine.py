@@ -23,7 +23,7 @@ from ironkv.state.machine.items import Deferred, KnownReply
 from ironkv.state.machine.state_machine import PURGE_BEFORE_WRITES, PURGE_MAX, StateMachine
 from ironkv.state.tables.feature_level import LEVEL, PROPORTIONAL_PURGE
 from tests.state.keyspace.observing import observe
-from tests.versions import new_machine
+from tests.support.versions import new_machine
 
 
 def words(text: str) -> list[bytes]:

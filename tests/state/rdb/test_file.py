@@ -8,13 +8,7 @@ from ironkv.state.rdb import file
 from ironkv.state.rdb.file import RdbKey
 from ironkv.state.rdb.formats.checksum import crc64
 from ironkv.state.rdb.formats.corrupt import Corrupt
-
-KEY = b"\x00\x01k\x01v"
-
-
-def whole(body: bytes, version: bytes = b"0011") -> io.BytesIO:
-    data = b"REDIS" + version + body + b"\xff"
-    return io.BytesIO(data + crc64(data).to_bytes(8, "little"))
+from tests.support.rdb_files import KEY, whole
 
 
 def test_checksum_equals_that_of_redis() -> None:

@@ -11,7 +11,7 @@ from ironkv.state.rdb.formats import listpack
 from ironkv.state.rdb.formats.corrupt import Corrupt
 from ironkv.state.rdb.formats.writer import length, string
 from tests.state.commands.local import Local
-from tests.state.rdb.test_hostile import sealed
+from tests.support.rdb_files import sealed
 
 NOW_MS = 1_700_000_000_000
 SOON = NOW_MS + 5_000

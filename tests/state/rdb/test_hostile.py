@@ -20,18 +20,13 @@ from ironkv.state.rdb.values import decode, encode
 from ironkv.state.rdb.versions import is_type
 from tests.state.commands.local import Local
 from tests.state.rdb.keys import MAKERS, seen
+from tests.support.rdb_files import sealed
 
 MASKS = (0x01, 0x80, 0xFF)
 ALL = "IRONKV_EXAMPLES" in os.environ
 """True in a nightly run: damage each byte in all ways, not only in one."""
 LOCAL = Local(now_ms=1_700_000_000_000)
 """Shared by thousands of payloads: a keyspace of its own for each would take more time than RESTORE."""
-
-
-def sealed(body: bytes, version: int = 11) -> bytes:
-    """Return a payload with a valid checksum, whatever `body` is."""
-    body += version.to_bytes(2, "little")
-    return body + crc64(body).to_bytes(8, "little")
 
 
 def _restored(body: bytes) -> None:

@@ -10,7 +10,7 @@ from ironkv.state.rdb.formats.writer import length, string
 from tests.state.commands.local import Local
 from tests.state.commands.oracle import Oracle
 from tests.state.rdb.keys import seen
-from tests.state.rdb.test_hostile import sealed
+from tests.support.rdb_files import sealed
 
 WORDS = [b"a", b"1", b"b", b"-70000", b"c", b"x" * 100, b"d", b"12", b"e", b"300"]
 NUMBERS = [

@@ -23,8 +23,7 @@ from tests.state.commands.local import Local
 from tests.state.commands.oracle import running_oracle
 from tests.state.commands.wire import meaning
 from tests.state.rdb.keys import making, seen
-from tests.state.rdb.test_file import KEY, whole
-from tests.state.rdb.test_versions import ARRAY
+from tests.support.rdb_files import ARRAY, KEY, whole
 
 LATER_MS = 4_102_444_800_000
 

@@ -12,8 +12,7 @@ from ironkv.state.rdb.formats.checksum import crc64
 from ironkv.state.rdb.formats.corrupt import Corrupt, Unsupported
 from ironkv.state.rdb.formats.writer import length, string
 from tests.state.commands.local import Local
-from tests.state.rdb.test_file import KEY, whole
-from tests.state.rdb.test_hostile import sealed
+from tests.support.rdb_files import ARRAY, KEY, sealed, whole
 
 META = b"\xf3\x02ABCD\x05\x02xy\x02\x07\x00EFGH\x04" + bytes(8) + b"\x00"
 """What two modules have attached to a key: a string and an integer, and a double."""
@@ -24,10 +23,6 @@ MODULE = (
     + bytes(4)
     + b"\x00"
 )
-ARRAY = (
-    b"\x1c\x03arr" + b"\x04\x01\x09"
-    + b"\x00\x00\x05hello" + b"\x01\x01" + bytes(8) + b"\x02\x02" + bytes(8) + b"\x40\xff\x03\x01x"
-)  # fmt: skip
 EMPTY = {
     "list": b"\x01\x01e\x00",
     "set": b"\x02\x01e\x00",

@@ -1,6 +1,5 @@
 """Compressed collections: commands unpack them, and they stay unpacked as far as the budget allows."""
 
-import random
 import sys
 from contextlib import closing, nullcontext
 from typing import Any
@@ -20,15 +19,7 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.types.packing import PackedValue, readable
 from ironkv.storage.snapshots.capture import Capture
-from tests.state.types.test_fork import state
-from tests.state.types.test_packing import NOW_MS, applied, stored, structures, words
-
-IDS = random.Random(0).sample(range(1_000_000, 900_000_000), 300)
-ELEMENTS = {"RPUSH": "{0}", "SADD": "{0}", "HSET": "{0} 1", "ZADD": "{0} {0}"}
-
-
-def fill(command: str, key: str = "k") -> str:
-    return f"{command} {key} " + " ".join(map(ELEMENTS[command].format, IDS))
+from tests.support.values import ELEMENTS, IDS, NOW_MS, applied, fill, state, stored, structures, words
 
 
 def compressed(*lines: str) -> StateMachine:

@@ -15,8 +15,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from sortedcontainers import SortedList
 
-from ironkv.state.keyspace import slot_codec
-from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.tables import encoding_limits
 from ironkv.state.tables.encoding_limits import EncodingLimits
 from ironkv.state.tables.feature_level import LEVEL
@@ -35,6 +33,7 @@ from tests.state.commands.compare import written_out
 from tests.state.commands.local import Local
 from tests.state.commands.strategies import GROUPS
 from tests.state.commands.strategies.common import Args
+from tests.support.values import state
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "150"))
 NOW_MS = 1_700_000_000_000
@@ -472,16 +471,6 @@ def test_real_sizes(kind: str, size: int, generations: list[list[tuple[int, int,
 
 COMMANDS: st.SearchStrategy[Args] = st.one_of([st.one_of(group) for group in GROUPS.values()])
 sequences = st.lists(COMMANDS, max_size=15)
-
-
-def state(keyspace: Keyspace) -> dict[tuple[int, int], list[bytes]]:
-    """Return the image of every slot that has keys."""
-    return {
-        (database.index, slot): [*slot_codec.encode_slot(values, database.deadlines[slot])]
-        for database in keyspace.used()
-        for slot, values in enumerate(database.values)
-        if values
-    }
 
 
 def derived(original: Local, *, forked: bool) -> Local:

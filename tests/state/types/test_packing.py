@@ -18,9 +18,7 @@ from ironkv.state.commands.table import find
 from ironkv.state.keyspace import keyspace as keyspace_module
 from ironkv.state.keyspace import slot_codec
 from ironkv.state.keyspace.draft import Draft
-from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
-from ironkv.state.slots import slot_of
 from ironkv.state.types import packing
 from ironkv.state.types.packing import PackedValue
 from ironkv.storage.snapshots.capture import Capture
@@ -28,10 +26,9 @@ from tests.state.commands.compare import written_out
 from tests.state.commands.local import Local
 from tests.state.commands.strategies import GROUPS, hash_fields
 from tests.state.commands.strategies.common import Args
-from tests.state.types.test_fork import state
+from tests.support.values import NOW_MS, applied, state, stored, structures, words
 
 EXAMPLES = int(os.environ.get("IRONKV_EXAMPLES", "100"))
-NOW_MS = 1_800_000_000_000
 LONG = "x" * 70
 FORMS = {
     "HSET k a 1 b 2": b"listpack",
@@ -44,27 +41,6 @@ FORMS = {
     "RPUSH k a 1 a": b"listpack",
 }
 """Command -> the encoding of the value that it creates."""
-
-
-def words(line: str) -> Args:
-    return line.encode().split()
-
-
-def stored(keyspace: Keyspace, key: bytes = b"k", index: int = 0) -> Any:
-    return keyspace.database(index).values[slot_of(key)][key]
-
-
-def structures(keyspace: Keyspace) -> int:
-    """Count the collections that are not packed."""
-    values = (value for db in keyspace.used() for slot in db.values for value in slot.values())
-    return sum(type(value) not in (bytes, PackedValue) for value in values)
-
-
-def applied(*items: Any, machine: StateMachine | None = None) -> StateMachine:
-    machine = machine or StateMachine()
-    machine.run(machine.applied + 1, NOW_MS, [words(each) if type(each) is str else each for each in items])
-    assert not machine.failures
-    return machine
 
 
 @pytest.fixture

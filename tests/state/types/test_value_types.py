@@ -6,7 +6,6 @@ A new type needs one line in `SAMPLES`, and then runs through all tests of this 
 import asyncio
 import json
 import tracemalloc
-from collections.abc import Callable
 from io import BytesIO
 from typing import Any
 
@@ -33,31 +32,11 @@ from ironkv.state.types.definitions.value_type import ConsoleForm, Paging, RdbDe
 from ironkv.state.types.value_types import STRING, TYPES_BY_RDB_ID, VALUE_TYPES, type_of
 from ironkv.web import key_browser, replies
 from tests.state.commands.local import Local
-from tests.state.rdb.test_hostile import sealed
+from tests.support.rdb_files import sealed
+from tests.support.value_samples import KEY, SAMPLES, empty, holding, run_all, words_of
 
-KEY = b"key"
 SLOT = slot_of(KEY)
 
-SAMPLES: dict[bytes, Callable[[list[bytes]], list[list[bytes]]]] = {
-    b"string": lambda words: [[b"APPEND", KEY, b" ".join(words)]],
-    b"list": lambda words: [[b"RPUSH", KEY, *words]],
-    b"set": lambda words: [[b"SADD", KEY, *words]],
-    b"hash": lambda words: [[b"HSET", KEY, word, b"value"] for word in words],
-    b"zset": lambda words: [[b"ZADD", KEY, b"%d.5" % at, word] for at, word in enumerate(words)],
-    b"stream": lambda words: [[b"XADD", KEY, b"*", b"field", word] for word in words],
-    b"ReJSON-RL": lambda words: [
-        [b"JSON.SET", KEY, b"$", b"[]", b"NX"],
-        [b"JSON.ARRAPPEND", KEY, b"$", *(b'"%b"' % word for word in words)],
-    ],
-    # At this error rate, a filter has one byte for each item of its capacity. Long words are slow to hash.
-    b"MBbloom--": lambda words: [
-        [
-            *(b"BF.INSERT", KEY, b"ERROR", b"0.0425", b"CAPACITY", b"%d" % sum(map(len, words)), b"ITEMS"),
-            *(word[:16] for word in words),
-        ]
-    ],
-}
-"""By type: commands that create or change `KEY`, so that it holds these words of letters and digits."""
 
 SHAPES = {"small": (3, 8), "many elements": (4_200, 8), "long elements": (30, 10_000)}
 """(Number of words, bytes of each). The last two shapes exceed the limits of one piece."""
@@ -66,32 +45,9 @@ each_type = pytest.mark.parametrize("name", VALUE_TYPES)
 each_shape = pytest.mark.parametrize("shape", SHAPES)
 
 
-def words_of(count: int, size: int) -> list[bytes]:
-    return [(b"word%d" % number).ljust(size, b"x") for number in range(count)]
-
-
 def listed_words(name: bytes, count: int) -> list[bytes]:
     """Return what a listing of so many short words shows: the words, or only their number in a summary."""
     return [b"%d" % count] if VALUE_TYPES[name].console.paging is Paging.SUMMARY else words_of(count, 8)
-
-
-def run_all(local: Local, commands: Any) -> None:
-    for command in commands:
-        reply = local.reply(command)
-        assert not isinstance(reply, CommandError), reply
-
-
-def empty() -> Local:
-    """Return a keyspace without keys, at the same time as those of `holding`."""
-    local = Local(1_000)
-    local.do("DEL key")
-    return local
-
-
-def holding(name: bytes, count: int, size: int) -> Local:
-    local = empty()
-    run_all(local, SAMPLES[name](words_of(count, size)))
-    return local
 
 
 @pytest.fixture

@@ -38,9 +38,9 @@ from ironkv.storage.relocation_record import (
 )
 from ironkv.storage.skips import Skip, read_skips, record_skip
 from tests.cli.conftest import Builder, fill
-from tests.cli.test_salvage import values_of
 from tests.cluster.limited_node import F_FULLFSYNC
-from tests.node.virtual import Cluster
+from tests.support.offline_tools import values_of
+from tests.support.virtual_cluster import Cluster
 
 MAP: Final = 64 << 20
 NEW: Final = "new/parents/node"

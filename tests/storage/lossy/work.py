@@ -16,8 +16,8 @@ from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.raft.messages import Persist
 from ironkv.state.keyspace import slot_codec
 from ironkv.storage.io_thread import Done
-from tests.node.virtual import Client, Cluster, VirtualNode
-from tests.replication.test_recovery import TAIL, talk
+from tests.support.recovery import TAIL, talk
+from tests.support.virtual_cluster import Client, Cluster, VirtualNode
 
 
 class Marks:

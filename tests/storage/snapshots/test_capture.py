@@ -16,10 +16,10 @@ from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.slots import SLOTS, slot_of
 from ironkv.storage.snapshots.capture import Capture, mark_changed
-from tests.purging import limit_purges
 from tests.state.commands.compare import written_out
 from tests.state.commands.strategies import GROUPS, hash_fields
 from tests.state.commands.strategies.common import Args
+from tests.support.purging import limit_purges
 
 Image = dict[tuple[int, int], list[tuple[int, bytes]]]
 STAMP_MS = 1_800_000_000_000

@@ -11,15 +11,15 @@ import pytest
 from ironkv import exit_status
 from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.cli.__main__ import main
-from ironkv.modules.migration.cli.comparison import ACCEPT
 from ironkv.modules.migration.cli.migrate import LEADER_S
 from ironkv.modules.migration.state.migration import READ_ONLY
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.cluster.conftest import CALM
 from tests.modules.migration.source_server import PASSWORD, SourceServer, running_source
-from tests.modules.migration.workload import VOLATILE_S, Load, differences, fill, wait_until_replaceable
+from tests.modules.migration.workload import Load, fill, wait_until_replaceable
 from tests.profiles import scaled
-from tests.server.test_tls import Authority
+from tests.support.certificates import Authority
+from tests.support.migration_tools import SOON_S, check_equality, ctl
 
 pytestmark = pytest.mark.system
 
@@ -27,8 +27,6 @@ KEYS = 30_000
 """Keys before the load begins. The transfer takes long enough to kill a leader in its middle."""
 RATE = scaled(5_000, in_ci=500)
 """Writes per second at the source."""
-SOON_S = 3
-"""Maximum seconds until a key expires that does not outlive the migration."""
 
 
 @pytest.fixture
@@ -56,10 +54,6 @@ def follows(cluster: Cluster) -> Callable[[], bool]:
         return seen["migration_state"] == "following" and seen.get("migration_link") == "up"
 
     return is_up
-
-
-def ctl(cluster: Cluster, *words: str) -> int:
-    return main(["--port", str(cluster.wait_for_leader().settings.port), "migrate", ACCEPT, *words])
 
 
 @pytest.mark.nightly
@@ -97,15 +91,6 @@ def test_nothing_is_lost_or_doubled_when_leaders_die(
 
 def has_keys(client: Client) -> bool:
     return int(info(client.call("INFO", "migration"))["migration_keys"]) > 0
-
-
-def check_equality(source: SourceServer, cluster: Cluster, load: Load, expired_at: float) -> None:
-    time.sleep(max(VOLATILE_S, expired_at - time.monotonic()))
-    with source.connect() as theirs, cluster.connect_to_leader() as ours:
-        assert ours.call("DEL", "mine") == 1, "the first write of the client that has moved"
-        assert not [*differences(theirs, ours)]
-        assert ours.call("GET", "counter") == b"%d" % load.counter
-        assert ours.call("FCALL", "f", 0) == 7
 
 
 def test_the_tool_begins_aborts_and_refuses(

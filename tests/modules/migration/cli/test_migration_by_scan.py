@@ -13,12 +13,12 @@ from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.modules.migration.cli import source_fence
 from ironkv.modules.migration.cli.comparison import ACCEPT
 from ironkv.testing import Cluster, free_ports, wait_for
-from tests.modules.migration.cli.test_migration import SOON_S, check_equality, ctl
 from tests.modules.migration.source_server import PASSWORD, SERVERS, SourceServer, running_source
 from tests.modules.migration.states import differences
 from tests.modules.migration.workload import Load, fill
 from tests.profiles import scaled
 from tests.programs import Release
+from tests.support.migration_tools import SOON_S, check_equality, ctl
 
 pytestmark = pytest.mark.system
 

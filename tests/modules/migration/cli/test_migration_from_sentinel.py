@@ -22,8 +22,6 @@ from ironkv.modules.migration.cli import migration_steps, switch_log
 from ironkv.modules.migration.cli.comparison import ACCEPT
 from ironkv.modules.migration.cli.source_fence import FENCE
 from ironkv.testing import Cluster, wait_for
-from tests.cluster.conftest import CALM
-from tests.modules.archive.helpers import Ran, ironkv
 from tests.modules.migration.source_server import PASSWORD as SOURCE_PASSWORD
 from tests.modules.migration.source_server import running_source
 from tests.modules.migration.watched_source import (
@@ -34,14 +32,11 @@ from tests.modules.migration.watched_source import (
     WatchedSource,
     watched_source,
 )
-from tests.server.test_tls import Authority
+from tests.support.certificates import Authority
+from tests.support.migration_tools import SETTINGS, migrate, status, succeeded, wait_until_following
 
 pytestmark = pytest.mark.system
 
-SETTINGS = CALM | {
-    "server": {"requirepass": PASSWORD, "sentinel_discovery": "open"},
-    "cluster": {"secret": "the secret of the cluster"},
-}
 NEVER = Retry(NoBackoff(), 0)
 
 
@@ -61,33 +56,6 @@ def source(tmp_path: Path) -> Iterator[WatchedSource]:
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     with Cluster(parent=tmp_path, settings=SETTINGS) as running:
         yield running
-
-
-def migrate(cluster: Cluster, *words: object) -> Ran:
-    return ironkv("migrate", "-p", cluster.wait_for_leader().port, *words)
-
-
-def succeeded(ran: Ran) -> str:
-    assert ran.status == 0, ran.out + ran.err
-    return ran.out
-
-
-def status(cluster: Cluster) -> dict[str, str]:
-    return info(cluster.write("INFO", "migration"))
-
-
-def wait_until_following(cluster: Cluster, primary: RedisProcess) -> None:
-    replication = primary.info()
-
-    def has_caught_up() -> bool:
-        seen = status(cluster)
-        return (
-            (seen["migration_source"], seen["migration_source_lost"]) == (primary.address, "0")
-            and seen["migration_replid"] == replication["master_replid"]
-            and int(seen["migration_offset"]) >= int(replication["master_repl_offset"])
-        )
-
-    wait_for(has_caught_up, "the cluster follows the primary", FAILOVER_S)
 
 
 @contextmanager

@@ -15,7 +15,7 @@ from ironkv.state.slots import slot_of
 from ironkv.testing import ShardedCluster, free_ports, wait_for
 from tests.modules.archive.helpers import Ran, at_owner, ironkv
 from tests.modules.migration.source_server import PASSWORD, SourceServer, running_source
-from tests.write_load import Following, Pattern, WriteLoad
+from tests.support.write_load import Following, Pattern, WriteLoad
 
 KEYS = 2_000
 LIBRARY = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"

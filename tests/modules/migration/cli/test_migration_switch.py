@@ -19,7 +19,7 @@ from ironkv.testing import Server, wait_for
 from tests.modules.archive.helpers import Ran, ironkv
 from tests.modules.migration.source_server import PASSWORD, SourceServer, running_source
 from tests.modules.migration.states import empty
-from tests.modules.shards.cli.test_shard_directories import state_of
+from tests.support.shard_directories import state_of
 
 pytestmark = pytest.mark.system
 

@@ -19,18 +19,18 @@ from ironkv.modules.migration.cli.comparison import ACCEPT
 from ironkv.testing import Cluster, ShardedCluster, free_ports, wait_for
 from tests.cluster.conftest import CALM
 from tests.modules.archive.helpers import ironkv
-from tests.modules.migration.cli.test_migration_from_sentinel import (
+from tests.modules.migration.source_server import PASSWORD as SOURCE_PASSWORD
+from tests.modules.migration.source_server import running_source
+from tests.modules.migration.watched_source import PASSWORD, watched_source
+from tests.support.certificates import Authority
+from tests.support.migration_tools import (
     SETTINGS,
     migrate,
     status,
     succeeded,
     wait_until_following,
 )
-from tests.modules.migration.source_server import PASSWORD as SOURCE_PASSWORD
-from tests.modules.migration.source_server import running_source
-from tests.modules.migration.watched_source import PASSWORD, watched_source
-from tests.proxy.test_process import get, proxy
-from tests.server.test_tls import Authority
+from tests.support.proxy_ports import get, proxy
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 

@@ -18,10 +18,10 @@ from ironkv.admin.client.connection import InvalidReply, info
 from ironkv.proxy.cluster.link import encode
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.cluster.conftest import CALM
-from tests.modules.migration.cli.test_migration_from_sentinel import migrate, succeeded
 from tests.modules.migration.source_server import PASSWORD, SourceServer, running_source
 from tests.programs import NODE, ROOT
-from tests.proxy.test_process import proxy
+from tests.support.migration_tools import migrate, succeeded
+from tests.support.proxy_ports import proxy
 
 pytestmark = [pytest.mark.system, pytest.mark.slow]
 

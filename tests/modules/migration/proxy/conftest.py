@@ -4,7 +4,7 @@ import pytest
 
 from ironkv.modules.migration.node.source import SourceLink
 from ironkv.system import clock
-from tests.node.virtual import Cluster, Maker
+from tests.support.virtual_cluster import Cluster, Maker
 
 
 @pytest.fixture

@@ -9,9 +9,8 @@ from ironkv.modules.migration.proxy.sliced_wait import SlicedWait
 from ironkv.proxy.cluster import link_queue
 from ironkv.proxy.cluster.link import encode
 from ironkv.state.commands.table import find
-from tests.modules.migration.proxy.test_relay import AT_SOURCE, switch
-from tests.modules.migration.proxy.virtual import ModelSource, VirtualRelay, follow
-from tests.node.virtual import Cluster
+from tests.modules.migration.proxy.virtual import AT_SOURCE, ModelSource, VirtualRelay, follow, switch
+from tests.support.virtual_cluster import Cluster
 
 
 @pytest.fixture

@@ -14,11 +14,16 @@ from ironkv.proxy.client.client_socket import INPUT_MAX
 from ironkv.proxy.cluster.link import BUFFERED_MAX, NodeAddress, NodeLink
 from ironkv.request_rules.buffer_limits import SubscriberLimit
 from ironkv.system import clock
-from tests.modules.migration.proxy.virtual import ModelSource, VirtualRelay, follow, has_switched
-from tests.node.virtual import Cluster, VirtualNode
-
-SWITCH = "IRONKV FOLLOW NO ONE"
-AT_SOURCE = [b"source"]
+from tests.modules.migration.proxy.virtual import (
+    AT_SOURCE,
+    SWITCH_REQUEST,
+    ModelSource,
+    VirtualRelay,
+    follow,
+    has_switched,
+    switch,
+)
+from tests.support.virtual_cluster import Cluster, VirtualNode
 
 
 @pytest.fixture
@@ -29,12 +34,6 @@ def source() -> ModelSource:
 @pytest.fixture
 def proxy(cluster: Cluster, source: ModelSource) -> VirtualRelay:
     return VirtualRelay(cluster, source)
-
-
-def switch(cluster: Cluster) -> None:
-    cluster.leader().client().send(SWITCH)
-    cluster.advance(1_500)
-    assert has_switched(cluster)
 
 
 def lease_from(node: VirtualNode) -> Any:
@@ -49,7 +48,7 @@ def test_clients_stay_at_the_source_until_a_switch(cluster: Cluster, proxy: Virt
     idle = proxy.client()
     assert client.ask("RPUSH k before") == AT_SOURCE
     follow(cluster)
-    cluster.leader().client().ask(f"{SWITCH} DISCARD")
+    cluster.leader().client().ask(f"{SWITCH_REQUEST} DISCARD")
     cluster.advance(500)
     assert client.ask("RPUSH k aborted") == AT_SOURCE
     follow(cluster)
@@ -58,7 +57,7 @@ def test_clients_stay_at_the_source_until_a_switch(cluster: Cluster, proxy: Virt
     cluster.advance(500)
     assert client.take() == AT_SOURCE
     assert info(cluster.leader().client().ask("INFO migration")[0])["migration_relays"] == "1"
-    cluster.leader().client().send(SWITCH)
+    cluster.leader().client().send(SWITCH_REQUEST)
     cluster.advance(300)
     held = proxy.client().send("RPUSH k held")
     cluster.advance(1_200)
@@ -94,14 +93,14 @@ def test_the_switch_of_another_source_does_not_count(cluster: Cluster, proxy: Vi
 
 def test_a_cancelled_attempt_cannot_commit(cluster: Cluster, proxy: VirtualRelay) -> None:
     follow(cluster)
-    tool = cluster.leader().client().send(f"{SWITCH} PREPARE")
+    tool = cluster.leader().client().send(f"{SWITCH_REQUEST} PREPARE")
     cluster.advance(1_200)
     assert tool.take() == [[1, b"migrating"]]
     client = proxy.client().send("RPUSH k held")
     cluster.advance(500)
     assert not client.take(), "the write would meet the fence"
-    assert cluster.leader().client().ask(f"{SWITCH} CANCEL") == [[2, b"migrating"]]
-    assert "cancelled" in tool.ask(f"{SWITCH} COMMIT 1")[0]
+    assert cluster.leader().client().ask(f"{SWITCH_REQUEST} CANCEL") == [[2, b"migrating"]]
+    assert "cancelled" in tool.ask(f"{SWITCH_REQUEST} COMMIT 1")[0]
     cluster.advance(2_000)
     assert client.take() == AT_SOURCE
 
@@ -111,7 +110,7 @@ def test_requests_are_held_during_a_slow_switch(
     cluster: Cluster, proxy: VirtualRelay, does_tool_die: bool
 ) -> None:
     follow(cluster)
-    tool = cluster.leader().client().send(f"{SWITCH} PREPARE")
+    tool = cluster.leader().client().send(f"{SWITCH_REQUEST} PREPARE")
     cluster.advance(1_200)
     client = proxy.client().send("RPUSH k held")
     cluster.advance(5_000)
@@ -128,7 +127,7 @@ def test_a_release_ends_the_service_from_the_cluster(
     follow(cluster)
     switch(cluster)
     assert proxy.client().ask("RPUSH k new") == [1]
-    cluster.leader().client().ask(f"{SWITCH} RELEASE 0")
+    cluster.leader().client().ask(f"{SWITCH_REQUEST} RELEASE 0")
     cluster.advance(200)
     assert "no longer has a record" in proxy.client().ask("GET k")[0]
     cluster.leader().client().ask("FLUSHALL")
@@ -258,7 +257,7 @@ def test_the_switch_outwaits_each_lease(cluster: Cluster, has_new_leader: bool) 
     expires = cluster.now + lease_ms
     if has_new_leader:
         cluster.elect("node2")
-    tool = cluster.followers()[0].client().send(SWITCH)
+    tool = cluster.followers()[0].client().send(SWITCH_REQUEST)
     cluster.advance(200)
     assert not tool.take()
     assert lease_from(cluster.leader()) == [[b"switching", 0, b""]]
@@ -270,7 +269,7 @@ def test_the_switch_outwaits_each_lease(cluster: Cluster, has_new_leader: bool) 
 def test_a_switch_without_relays_does_not_wait_and_ends_all_leases(cluster: Cluster) -> None:
     follow(cluster)
     cluster.automatic_disk = False
-    tool = cluster.leader().client().send(SWITCH)
+    tool = cluster.leader().client().send(SWITCH_REQUEST)
     tool.vanish()
     assert lease_from(cluster.leader()) == [[b"switching", 0, b""]]
     cluster.automatic_disk = True
@@ -280,7 +279,7 @@ def test_a_switch_without_relays_does_not_wait_and_ends_all_leases(cluster: Clus
 def test_leases_are_granted_again_after_a_failed_switch(cluster: Cluster, proxy: VirtualRelay) -> None:
     cluster.leader().client().ask("IRONKV FOLLOW redis 1")
     cluster.advance(200)
-    tool = cluster.leader().client().send(SWITCH)
+    tool = cluster.leader().client().send(SWITCH_REQUEST)
     client = proxy.client()
     cluster.advance(500)
     client.send("GET k")

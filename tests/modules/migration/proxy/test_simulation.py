@@ -17,8 +17,8 @@ from ironkv.modules.migration.node import relay_leases
 from ironkv.modules.migration.proxy import sliced_wait
 from ironkv.system import clock
 from tests.modules.migration.proxy.virtual import ModelSource, VirtualRelay, follow, has_switched
-from tests.node.virtual import Cluster
-from tests.proxy.virtual import Application
+from tests.support.virtual_cluster import Cluster
+from tests.support.virtual_proxy import Application
 
 STEP_MS = 20
 SEEDS = [

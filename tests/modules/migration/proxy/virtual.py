@@ -12,11 +12,13 @@ from ironkv.modules.migration.proxy.relay import Relay, RelaySource
 from ironkv.modules.migration.state.switch import SWITCH
 from ironkv.proxy.client.client_socket import ClientSocket
 from ironkv.proxy.cluster.link import NodeAddress, NodeLink
-from tests.modules.migration.test_failovers import begin_transfer, post
-from tests.node.virtual import Cluster, Error
-from tests.proxy.sockets import End, joined
-from tests.proxy.virtual import Application, VirtualProxy
+from tests.support.migration_links import begin_transfer, post
+from tests.support.sockets import End, joined
+from tests.support.virtual_cluster import Cluster, Error
+from tests.support.virtual_proxy import Application, VirtualProxy
 
+SWITCH_REQUEST = "IRONKV FOLLOW NO ONE"
+AT_SOURCE = [b"source"]
 SOURCE = NodeAddress("redis", 1)
 
 
@@ -170,3 +172,9 @@ class RelayApplication(Application):
         self.end = End(self, lambda work: cluster.at(0, work))
         self.received = bytearray()
         self._reader = hiredis.Reader(replyError=Error, notEnoughData=...)
+
+
+def switch(cluster: Cluster) -> None:
+    cluster.leader().client().send(SWITCH_REQUEST)
+    cluster.advance(1_500)
+    assert has_switched(cluster)

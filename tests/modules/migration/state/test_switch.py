@@ -4,7 +4,7 @@ import pytest
 
 from ironkv.modules.migration.state.switch import SCAN_MARK, SWITCH, Switch, source_names
 from ironkv.state.tables.feature_level import OLDEST, RECORDED_SWITCH
-from tests.modules.migration.test_follow import Replica
+from tests.support.migration_links import Replica
 
 
 def sample() -> Switch:

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tests.node.virtual import Client
+from tests.support.virtual_cluster import Client
 
 CREATE = "FT.CREATE i PREFIX 1 d: SCHEMA t TAG n NUMERIC"
 ALL = "FT.SEARCH i * NOCONTENT"

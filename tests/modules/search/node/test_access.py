@@ -3,7 +3,7 @@
 import pytest
 
 from tests.modules.search.node.requests import ALL, CREATE
-from tests.node.virtual import Client, Cluster, Maker
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 DENIED = "NOPERM User does not have the required permissions to query the index"
 

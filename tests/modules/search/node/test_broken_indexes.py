@@ -1,8 +1,6 @@
 """An extraction that overruns its time, or raises an exception, breaks one index on one node."""
 
 import sys
-from collections.abc import Callable
-from typing import Any
 from unittest import mock
 
 import pytest
@@ -13,30 +11,16 @@ from ironkv.errors import CommandError
 from ironkv.modules.migration.cli import index_copy
 from ironkv.modules.search import checks as search_checks
 from ironkv.modules.search.commands.views import view_of
-from ironkv.modules.search.state.extraction import Extractor
 from ironkv.modules.search.state.extraction_timer import LIMIT_S
-from ironkv.modules.search.state.loading import LoadedDocument
 from ironkv.state.commands.table import find
 from ironkv.state.keyspace.draft import Draft
-from tests.features.scripts.test_scripts import LONG
 from tests.modules.search.node.requests import COUNT, CREATE, fill, further_indexes, info, pairs
-from tests.node.exceptions import PlantedMemoryError
-from tests.node.virtual import Client, Cluster, VirtualNode
+from tests.support.exceptions import PlantedMemoryError
+from tests.support.indexes import POISON, plant
+from tests.support.scripts import LONG
+from tests.support.virtual_cluster import Client, Cluster, VirtualNode
 
-POISON = "HSET d:bad t poison n 1"
 BROKEN = "-ERR the index i is broken on this node, because indexing the key d:bad "
-
-
-def plant(monkeypatch: pytest.MonkeyPatch, fault: Callable[[], None]) -> None:
-    """Call `fault` within the extraction of the tag `poison` for the index `i`."""
-    extract = Extractor.extract
-
-    def faulty(extractor: Extractor, document: LoadedDocument) -> Any:
-        if document.select(b"t") == [b"poison"] and document.get(b"n") and len(extractor._fields) == 2:
-            fault()
-        return extract(extractor, document)
-
-    monkeypatch.setattr(Extractor, "extract", faulty)
 
 
 def compute(node: VirtualNode, cpu_s: float, elapsed_s: float = 0.1) -> None:

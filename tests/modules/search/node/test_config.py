@@ -3,7 +3,7 @@
 import pytest
 
 from tests.modules.search.node.requests import ALL, CREATE, fill
-from tests.node.virtual import Client, VirtualNode
+from tests.support.virtual_cluster import Client, VirtualNode
 
 
 @pytest.fixture

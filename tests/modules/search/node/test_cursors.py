@@ -11,8 +11,8 @@ from ironkv.modules.search.state.aggregation import pages
 from ironkv.resp.replies import ENCODERS, ByProtocol
 from ironkv.server.client import Client as ServedClient
 from tests.modules.search.node.requests import CREATE, fill, info
-from tests.node.virtual import Client, Cluster, Maker
-from tests.proxy.virtual import VirtualProxy
+from tests.support.virtual_cluster import Client, Cluster, Maker
+from tests.support.virtual_proxy import VirtualProxy
 
 OPEN = "FT.AGGREGATE i * LOAD 1 n WITHCURSOR COUNT 2"
 NOT_FOUND = "Cursor not found"

@@ -8,8 +8,8 @@ import pytest
 from ironkv.modules.search.commands import definitions
 from ironkv.state.commands.table import every
 from tests.modules.search.node.requests import ALL, CREATE, fill, pairs
-from tests.modules.search.state.test_indexes import EVERY_OPTION
-from tests.node.virtual import Client, Maker
+from tests.support.indexes import EVERY_OPTION
+from tests.support.virtual_cluster import Client, Maker
 
 VECTOR = "FT.CREATE x SCHEMA v VECTOR"
 WRONG = {

@@ -8,7 +8,7 @@ from ironkv.modules.search.commands import drop, views
 from ironkv.modules.search.state.indexer import indexer_of
 from ironkv.state.machine.items import Prepared
 from tests.modules.search.node.requests import CREATE, fill
-from tests.node.virtual import Client, Cluster, Maker
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 DD = "FT.DROPINDEX i DD"
 

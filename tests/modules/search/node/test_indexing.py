@@ -18,9 +18,9 @@ from ironkv.modules.search.state.indexer import CoveredKeys, LocalIndex
 from ironkv.modules.search.state.postings import Postings
 from ironkv.state.commands.table import find
 from tests.modules.search.node.requests import COUNT, CREATE, fill, further_indexes, info, pairs
-from tests.node.exceptions import PlantedMemoryError
-from tests.node.virtual import Client, Cluster, Maker
-from tests.purging import limit_purges
+from tests.support.exceptions import PlantedMemoryError
+from tests.support.purging import limit_purges
+from tests.support.virtual_cluster import Client, Cluster, Maker
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ import pytest
 
 from ironkv.modules.search.state.evaluation import Evaluator
 from tests.modules.search.node.requests import COUNT, CREATE
-from tests.node.virtual import Client, Maker, VirtualNode
 from tests.server.long_reads import READ_LIMIT_S, grow, is_ended, signal, slow_down
+from tests.support.virtual_cluster import Client, Maker, VirtualNode
 
 
 def node_with_role(make_cluster: Maker, role: str) -> VirtualNode:

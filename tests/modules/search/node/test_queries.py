@@ -9,11 +9,11 @@ from ironkv.modules.search.commands import views
 from ironkv.modules.search.state.contents import IndexContents
 from ironkv.modules.search.state.indexer import LocalIndex
 from ironkv.state.keyspace.accesses import AccessTimes
-from tests.features.scripts.test_scripts import LONG
 from tests.modules.search.node.requests import ALL, COUNT, CREATE, RED, fill, further_indexes
-from tests.node.virtual import Client, Cluster, Maker
-from tests.proxy.virtual import VirtualProxy
 from tests.server.long_reads import signal
+from tests.support.scripts import LONG
+from tests.support.virtual_cluster import Client, Cluster, Maker
+from tests.support.virtual_proxy import VirtualProxy
 
 WAYS = ("leader", "follower", "proxy")
 

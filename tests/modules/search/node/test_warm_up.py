@@ -8,11 +8,11 @@ from ironkv.replication.leadership import automatic_transfer
 from ironkv.system.progress import CATCHING_UP
 from ironkv.web import health
 from ironkv.web.node_stats import collect_stats
-from tests.features.test_health import errors
 from tests.modules.search.node.requests import CREATE, fill, info
-from tests.modules.search.node.test_broken_indexes import POISON, plant
-from tests.node.exceptions import PlantedMemoryError
-from tests.node.virtual import Cluster, Maker, VirtualNode
+from tests.support.exceptions import PlantedMemoryError
+from tests.support.indexes import POISON, plant
+from tests.support.node_reports import errors
+from tests.support.virtual_cluster import Cluster, Maker, VirtualNode
 
 BUILDING = {"warm": "building 1 search index"}
 BUILD_MS = 2_500

@@ -3,14 +3,7 @@
 from ironkv.modules.search.commands.schema import parse_create
 from ironkv.modules.search.state.indexes import IndexCatalog, create_command
 from ironkv.state.keyspace.keyspace import Keyspace
-
-EVERY_OPTION = (
-    b"FT.CREATE books ON HASH PREFIX 2 a: b: LANGUAGE german SCORE 0.5 NOHL STOPWORDS 2 der die SCHEMA "
-    b"title AS t TEXT WEIGHT 2.5 NOSTEM SORTABLE UNF WITHSUFFIXTRIE INDEXEMPTY INDEXMISSING "
-    b"tags TAG SEPARATOR ; CASESENSITIVE year NUMERIC SORTABLE NOINDEX place GEO "
-    b"v VECTOR HNSW 8 TYPE FLOAT16 DIM 3 DISTANCE_METRIC IP M 4 INDEXMISSING "
-    b"w VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2"
-).split()
+from tests.support.indexes import EVERY_OPTION
 
 
 def sample() -> IndexCatalog:

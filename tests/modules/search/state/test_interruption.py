@@ -18,7 +18,7 @@ from ironkv.modules.search.state.view import IndexView
 from tests.modules.search.state import model
 from tests.modules.search.state.small_index import SmallIndex, as_bytes, as_received, hash_of
 from tests.server.long_reads import at_each_step
-from tests.server.test_interruption import Ended, Wait
+from tests.support.interruptions import Ended, Wait
 
 QUERY = (
     "(w'*' | %cut% | \"cat dog\" | @tag:{ro*}) @n:[-9 9] ~running "

@@ -25,12 +25,12 @@ from ironkv.admin.local.cluster import Sections
 from ironkv.modules.shards import client as shards
 from ironkv.state.slots import slot_of
 from ironkv.testing import Cluster, Node, ShardedCluster
-from tests import leader_loss
 from tests.chaos import clients as chaos
 from tests.modules.migration.source_server import running_source
 from tests.modules.migration.workload import _CREATE, CHUNK, _ask, _command, _contents
 from tests.modules.shards.campaign.router import UNKNOWN, Command, Router, ironkv, tag_of
 from tests.sim.whole.history import Op
+from tests.support import leader_loss
 
 LATER_MS: Final = 4_000_000_000_000
 """Time after which all deadlines lie."""

@@ -12,7 +12,7 @@ from ironkv.admin.diagnosis.judgment import ClusterFacts, judge
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.cli import output
 from ironkv.cli.online.status import ClusterView
-from tests.cli.test_doctor import CONFIG, GIB, IDS, INFO
+from tests.support.doctor import CONFIG, GIB, IDS, INFO
 
 SLOTS = {"s1": (0, 5460), "s2": (5461, 10921), "s3": (10922, 16383)}
 MOVE = MoveInfo(7, "s1", "s2", ((0, 99),), "copying", 10, 100, "")

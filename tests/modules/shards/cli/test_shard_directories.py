@@ -4,18 +4,16 @@ import io
 import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 from ironkv.cli.__main__ import main
 from ironkv.cli.failure import Refused
-from ironkv.cli.offline.create import write_snapshot
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.config.archive_url import folder_of
 from ironkv.message_pack import pack_fast
-from ironkv.modules.archive.store import backup_file, shard_histories
+from ironkv.modules.archive.store import shard_histories
 from ironkv.modules.archive.store.bucket import Bucket
 from ironkv.modules.archive.store.catalog import Point
 from ironkv.modules.archive.store.objects import Archive
@@ -28,36 +26,18 @@ from ironkv.modules.shards.machine.effects import (
     Learn,
     Part,
     SetMembers,
-    ShardStep,
     Sweep,
-    effect_of,
 )
 from ironkv.modules.shards.state.shard_map import ShardMember
-from ironkv.modules.shards.state.sharding import Sharding
-from ironkv.state.commands.scripting.effects import EFFECTS
-from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.rdb import file
 from ironkv.state.slots import slot_of
-from ironkv.storage.snapshots.store import SnapshotStore
 from ironkv.system import clock
-from tests.cli.conftest import STAMP_MS, Builder
+from tests.cli.conftest import STAMP_MS
 from tests.modules.archive.helpers import Ran, ironkv
+from tests.support.shard_directories import Log, backup_of, state_of
 
 A = slot_of(b"a")
 LATER_MS = 1_900_000_000_000
-
-
-class Log(Builder):
-    """Log of a shard."""
-
-    @property
-    def sharding(self) -> Sharding:
-        assert self.machine.keyspace.tables.sharding is not None
-        return self.machine.keyspace.tables.sharding
-
-    def step(self, step: ShardStep) -> None:
-        effects: Any = [EFFECTS, [effect_of(step)]]
-        self.write(effects)
 
 
 class Pair:
@@ -130,23 +110,6 @@ class Pair:
         assert one.map.shards[0].members == (ShardMember("n1", "h", 1, "h", 2),)
         assert not {one.token, two.token} & {self.one.sharding.token, self.two.sharding.token}
         assert one.map.version > self.one.sharding.map.version
-
-
-def state_of(path: Path) -> Keyspace:
-    with OfflineNode(path) as node:
-        return node.state().keyspace
-
-
-def backup_of(log: Log, entry: int, scratch: Path, made_ms: int = 0) -> bytes:
-    with OfflineNode(log.path) as node:
-        manifest = write_snapshot(scratch / f"{log.path.name}{entry}", node.state(entry), 1, lambda *_: None)
-    store = SnapshotStore(scratch / f"{log.path.name}{entry}", readonly=True)
-    out = io.BytesIO()
-    writer = backup_file.Writer(out, backup_file.Header(manifest, log.path.name, "0", made_ms))
-    writer.add([word for each in store.plan(manifest) for record in store.records(*each) for word in record])
-    writer.finish()
-    store.close()
-    return out.getvalue()
 
 
 def upload(url: str, log: Log, snapshots: list[int], last: int, scratch: Path) -> None:

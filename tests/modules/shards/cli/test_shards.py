@@ -22,11 +22,11 @@ from ironkv.cli.__main__ import main
 from ironkv.cli.local.directory import ClusterDirectory
 from ironkv.modules.shards.cli import shard_changes
 from ironkv.modules.shards.cli.shard_check import CheckReport
-from ironkv.testing import Cluster, Sections, Server, ShardedCluster
-from tests.cli.ports import port_for_a_cluster, ports_from
-from tests.proxy_process import running_proxy
+from ironkv.testing import Cluster, Server, ShardedCluster
+from tests.support.ports import port_for_a_cluster, ports_from
+from tests.support.proxy_process import running_proxy
+from tests.support.shard_directories import PASSWORD, settings
 
-PASSWORD = "a long password of this test"
 Ctl = Callable[..., tuple[int, str, str]]
 
 
@@ -43,13 +43,6 @@ def ctl(capsys: pytest.CaptureFixture[str]) -> Ctl:
 def document(result: tuple[int, str, str]) -> Any:
     assert result[0] == 0, result
     return json.loads(result[1])
-
-
-def settings(name: str, secret: str = "s" * 32, mode: str = "redirect") -> Sections:
-    return {
-        "server": {"on_follower_write": mode, "requirepass": PASSWORD},
-        "cluster": {"enabled": True, "name": name, "secret": secret},
-    }
 
 
 @pytest.mark.system

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.modules.shards.node.virtual import Shard, Shards
 from tests.node.conftest import make_cluster  # noqa: F401
-from tests.node.virtual import directory_for_nodes
+from tests.support.virtual_cluster import directory_for_nodes
+from tests.support.virtual_shards import Shard, Shards
 
 
 @pytest.fixture

@@ -9,9 +9,9 @@ from ironkv.modules.shards.machine.effects import SharedUpdate
 from ironkv.modules.shards.node.messages import Heartbeat
 from ironkv.modules.shards.node.shared import STALE
 from ironkv.state.tables.users import User
-from tests.modules.shards.node.test_obstacles import parts_of
-from tests.modules.shards.node.virtual import Shard, Shards
-from tests.node.virtual import Client
+from tests.support.slot_moves import parts_of
+from tests.support.virtual_cluster import Client
+from tests.support.virtual_shards import Shard, Shards
 
 ADA = "ACL SETUSER ada on >secret +@all ~* &*"
 NOT_REACHED = "-PARTIAL the change is stored, but these shards may still have the old users: shard2"

@@ -5,8 +5,8 @@ import pytest
 from ironkv.features.pubsub import throttle
 from ironkv.modules.shards.node import publishing, replica_reads
 from ironkv.state.slots import slot_of
-from tests.modules.shards.node.test_moves import A, moved_to
-from tests.modules.shards.node.virtual import Shard, Shards
+from tests.support.slot_moves import A, moved_to
+from tests.support.virtual_shards import Shard, Shards
 
 CROSS_SLOT = "-CROSSSLOT Keys in request don't hash to the same slot"
 LIBRARY = b"#!lua name=lib\nredis.register_function('one', function() return 1 end)"

@@ -13,9 +13,9 @@ from ironkv.modules.shards.state.shard_map import ShardMap
 from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.state.rdb import file
 from ironkv.state.tables.libraries import Libraries, Library
-from tests.modules.migration.test_follow import TOKEN, Replica
-from tests.modules.shards.node.test_moves import A, begin, without_report
-from tests.modules.shards.node.virtual import Shard, Shards
+from tests.support.migration_links import TOKEN, Replica
+from tests.support.slot_moves import A, begin, without_report
+from tests.support.virtual_shards import Shard, Shards
 
 
 def test_rdb_file_lacks_the_keys_that_arrive(shards: Shards, first: Shard, second: Shard) -> None:

@@ -6,22 +6,13 @@ from msgspec.structs import replace
 
 from ironkv.modules.shards.machine.effects import Finish, SetMembers
 from ironkv.state.keyspace.slot_codec import digest_of_keyspace
-from tests.modules.shards.node.test_unjoined import restart
-from tests.modules.shards.node.virtual import Shard, Shards
-from tests.node.virtual import Cluster, Maker, VirtualNode
-from tests.proxy.virtual import VirtualProxy
+from tests.support.slot_moves import disable, disabling, restart
+from tests.support.virtual_cluster import Maker, VirtualNode
+from tests.support.virtual_proxy import VirtualProxy
+from tests.support.virtual_shards import Shard, Shards
 
 CROSS_SLOT = "-CROSSSLOT Keys in request don't hash to the same slot"
 OTHER_TOKEN = b"0123456789abcdef"
-
-
-def disabling(shard: Cluster) -> str:
-    return f"SHARDS DISABLE {shard.leader().group.machine.membership[1].cluster_id:x}"
-
-
-def disable(shards: Shards, shard: Shard) -> None:
-    assert shard.ask(disabling(shard)) == [b"OK"]
-    shards.advance(100)
 
 
 def epoch(shard: Shard) -> int:

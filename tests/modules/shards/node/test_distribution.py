@@ -12,10 +12,10 @@ from ironkv.modules.shards.machine.shared_state import SharedState
 from ironkv.modules.shards.node import distribution
 from ironkv.modules.shards.node.messages import Envelope
 from ironkv.state.commands.scripting import function_libraries
-from tests.features.test_size_limits import library
-from tests.modules.shards.node.test_obstacles import parts_of
-from tests.modules.shards.node.virtual import Shard, Shards
-from tests.node.virtual import encode
+from tests.support.scripts import library
+from tests.support.slot_moves import parts_of
+from tests.support.virtual_cluster import encode
+from tests.support.virtual_shards import Shard, Shards
 
 SIZE = 20_000
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.features.acl.test_edited_users import APP, NEW_APP, ask, restart, valid
-from tests.modules.shards.node.virtual import Shards
+from tests.support.users import APP, NEW_APP, ask, restart, valid
+from tests.support.virtual_shards import Shards
 
 
 def test_first_shard_decides(shards: Shards) -> None:

@@ -8,11 +8,11 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.modules.shards.node import growth_check, request_counts
 from ironkv.modules.shards.node.request_counts import RequestCounts, RequestKind
-from tests.modules.shards.node.test_disabling import disable
-from tests.modules.shards.node.virtual import Shard, Shards
-from tests.node.virtual import Client, Cluster, Maker, VirtualNode
-from tests.proxy.sharded import RoutingProxy
-from tests.proxy.virtual import VirtualProxy
+from tests.support.sharded_proxy import RoutingProxy
+from tests.support.slot_moves import disable
+from tests.support.virtual_cluster import Client, Cluster, Maker, VirtualNode
+from tests.support.virtual_proxy import VirtualProxy
+from tests.support.virtual_shards import Shard, Shards
 
 SET_B = "redis.call('set','b',1)"
 SPLIT = "split"

@@ -10,8 +10,8 @@ from ironkv.message_pack import unpack
 from ironkv.modules.shards.node.messages import Heartbeat, PublishedMessages
 from ironkv.modules.shards.state import sharding
 from ironkv.state.slots import slot_of
-from tests.modules.shards.node.virtual import Shard, Shards
-from tests.node.virtual import VirtualNode
+from tests.support.virtual_cluster import VirtualNode
+from tests.support.virtual_shards import Shard, Shards
 
 A = slot_of(b"a")
 STOPPED = "-CLUSTERDOWN this node has stopped serving"

@@ -9,8 +9,8 @@ from ironkv.config import access
 from ironkv.config.settings import Settings
 from ironkv.config.validation import keys
 from ironkv.modules.shards.cli.shard_requirements import NodeAccess, access_differences
-from tests.modules.shards.node.virtual import Shard, Shards
-from tests.node.virtual import Cluster
+from tests.support.virtual_cluster import Cluster
+from tests.support.virtual_shards import Shard, Shards
 
 DIFFERENT: dict[str, Any] = {
     "server.requirepass": "another-password",

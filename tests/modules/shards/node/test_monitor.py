@@ -5,7 +5,7 @@ import pytest
 from ironkv.admin.client.connection import info
 from ironkv.modules.shards.node.messages import Heartbeat, PartAck
 from ironkv.web.key_survey import KeySurvey
-from tests.modules.shards.node.virtual import Shard, Shards
+from tests.support.virtual_shards import Shard, Shards
 
 
 def fields(shard: Shard) -> dict[str, str]:

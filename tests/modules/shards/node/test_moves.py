@@ -6,51 +6,22 @@ import pytest
 
 from ironkv.modules.shards.machine import parts
 from ironkv.modules.shards.node import export, gate
-from ironkv.modules.shards.node.messages import Envelope, Heartbeat, MapNews, PartAck, PartOffer
+from ironkv.modules.shards.node.messages import Envelope, MapNews, PartAck, PartOffer
 from ironkv.replication.group import LOG_TIMEOUT_MIN_MS
-from ironkv.state.keyspace.slot_codec import digest_of_keyspace
 from ironkv.state.slots import slot_of
-from tests.modules.shards.node.virtual import Shard, Shards
 from tests.profiles import scaled
-
-A = slot_of(b"a")
-"""Slot of all keys with the hash tag {a}."""
-MOVING = "-TRYAGAIN the slot is moving to another shard"
-
-
-def moved_to(shard: Shard, slot: int = A) -> str:
-    return f"-MOVED {slot} 10.0.0.1:{shard.leader().settings.server.port}"
-
-
-def assert_replicas_agree(shards: Shards) -> None:
-    shards.advance(300)
-    for shard in shards.all:
-        assert len({digest_of_keyspace(node.keyspace) for node in shard.nodes.values()}) == 1
-
-
-def stored(shard: Shard) -> int:
-    """Return the number of keys in the leader's memory, whether commands see them or not."""
-    return len(shard.leader().keyspace.database(0))
-
-
-def without_last_part(envelope: Envelope, to: Shard) -> bool:
-    return not (type(envelope.body) is PartOffer and envelope.body.part.frozen_at_ms)
-
-
-def without_report(envelope: Envelope, to: Shard) -> bool:
-    return not (type(envelope.body) is Heartbeat and envelope.body.imported)
-
-
-def begin(shards: Shards, target: Shard, passes: Callable[[Envelope, Shard], bool]) -> None:
-    """Begin to move slot A, and let it come as far as these messages allow."""
-    shards.passes = passes
-    assert type(shards.all[0].ask(f"SHARDS MOVE {target.name} {A}")[0]) is list
-    shards.advance(200)
-
-
-def resume(shards: Shards) -> None:
-    shards.passes = lambda envelope, to: True
-    shards.wait_for_moves()
+from tests.support.slot_moves import (
+    MOVING,
+    A,
+    assert_replicas_agree,
+    begin,
+    moved_to,
+    resume,
+    stored,
+    without_last_part,
+    without_report,
+)
+from tests.support.virtual_shards import Shard, Shards
 
 
 def test_values_of_all_types_move_with_their_deadlines(shards: Shards, first: Shard, second: Shard) -> None:

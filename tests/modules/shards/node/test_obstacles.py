@@ -11,29 +11,23 @@ from ironkv.modules.shards.machine import parts
 from ironkv.modules.shards.machine.effects import SharedUpdate
 from ironkv.modules.shards.node import export
 from ironkv.modules.shards.node.messages import Envelope, PartAck
-from ironkv.modules.shards.node.shards import ShardNode
 from ironkv.state.commands.costs.model import FREE
 from ironkv.state.commands.scripting.effects import EVICT
 from ironkv.state.keyspace.size_count import EMPTY_BYTES
 from ironkv.state.keyspace.victims import POLICIES, VictimChooser
 from ironkv.state.machine.items import Effects
 from ironkv.state.slots import slot_of
-from tests.modules.shards.node.test_moves import (
+from tests.support.slot_moves import (
     MOVING,
     begin,
     moved_to,
+    parts_of,
     resume,
     stored,
     without_last_part,
     without_report,
 )
-from tests.modules.shards.node.virtual import Shard, Shards
-
-
-def parts_of(shard: Shard) -> ShardNode:
-    node = shard.leader().parts.shards.node
-    assert node is not None
-    return node
+from tests.support.virtual_shards import Shard, Shards
 
 
 def evict(shard: Shard, key: bytes) -> None:

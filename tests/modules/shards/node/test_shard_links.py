@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
 
 import pytest
 
@@ -10,24 +9,9 @@ from ironkv.modules.shards.node import shard_links
 from ironkv.modules.shards.node.shard_links import ShardLinks
 from ironkv.replication.peers import peer_link
 from ironkv.testing import free_ports
-from tests.replication.peers.test_links import End, until
-from tests.system.name_server import NameServer
-
-
-class Inbox:
-    """Stands for the other shards. A message `id@host` names that node as its sender."""
-
-    def __init__(self, level: int = 0) -> None:
-        self.arrived: list[bytes] = []
-        self._level = level
-
-    def receive(self, data: bytes, check_sender: Callable[[str, str], None] | None = None) -> None:
-        if check_sender is not None and b"@" in data:
-            check_sender(*data.decode().split("@"))
-        self.arrived.append(data)
-
-    def hosts(self) -> list[tuple[str, str]]:
-        return [("a", "a.example"), ("b", "127.0.0.1")]
+from tests.support.name_server import NameServer
+from tests.support.peer_links import End, until
+from tests.support.slot_moves import Inbox
 
 
 async def exchange() -> list[bytes]:

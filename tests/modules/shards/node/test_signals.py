@@ -6,8 +6,8 @@ import pytest
 
 from ironkv.modules.shards.node.messages import MapNews
 from ironkv.state.slots import slot_of
-from tests.modules.shards.node.virtual import Shard, Shards
-from tests.node.virtual import VirtualNode
+from tests.support.virtual_cluster import VirtualNode
+from tests.support.virtual_shards import Shard, Shards
 
 
 def _listed(node: VirtualNode) -> list[int]:

@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from tests.modules.shards.node.test_moves import A, moved_to
-from tests.modules.shards.node.virtual import Shard, Shards
-from tests.node.virtual import Client
-from tests.replication.test_slow_disk import slow_down
+from tests.support.disk_faults import slow_down
+from tests.support.slot_moves import A, moved_to
+from tests.support.virtual_cluster import Client
+from tests.support.virtual_shards import Shard, Shards
 
 pytestmark = pytest.mark.extended
 

@@ -1,23 +1,13 @@
 """`cluster.sharded`: a cluster that is meant to be a shard, and is none."""
 
-import shutil
-
 import pytest
 
 from ironkv.config.settings import validate
 from ironkv.errors import IronKVError
-from tests.modules.shards.node.virtual import Shard, Shards
+from tests.support.slot_moves import restart
+from tests.support.virtual_shards import Shard, Shards
 
 DOWN = "-CLUSTERDOWN Hash slot not served"
-
-
-def restart(shards: Shards, shard: Shard, *, erased: bool) -> None:
-    for name in shard.names:
-        shard.crash(name)
-        if erased:
-            shutil.rmtree(shard.path / name)
-    shard.boot().elect()
-    shards.advance(1_100)
 
 
 def test_shard_that_has_lost_all_disks_serves_nothing(shards: Shards, first: Shard) -> None:

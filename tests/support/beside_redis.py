@@ -9,9 +9,9 @@ from typing import Any
 import hiredis
 
 from ironkv.admin.client.connection import encode
-from tests.node.virtual import Client, Error, VirtualNode
 from tests.recording import exchange
 from tests.state.commands.oracle import Oracle
+from tests.support.virtual_cluster import Client, Error, VirtualNode
 
 TURNS = 8
 """Iterations of Redis's event loop after which all effects of one step are complete."""

@@ -7,7 +7,7 @@ from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.server.client import Client
 from ironkv.server.states import Executor
 from ironkv.state.commands.table import READ, Args, Command
-from tests.node.virtual import Cluster, OpenNode, VirtualNode
+from tests.support.virtual_cluster import Cluster, OpenNode, VirtualNode
 
 MARK = "marked!"
 """Beginning of an argument that marks its request."""

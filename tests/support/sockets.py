@@ -6,7 +6,7 @@ from typing import Any
 
 from ironkv.system.hangup import has_hung_up, is_delivering
 from ironkv.system.keepalive import unacknowledged_s
-from tests.node.virtual import Socket
+from tests.support.virtual_cluster import Socket
 
 Post = Callable[[Callable[[], None]], None]
 """Runs work later in the process at one end."""

@@ -1,4 +1,4 @@
-"""A real proxy in front of virtual nodes (`tests.node.virtual`), in their virtual time."""
+"""A real proxy in front of virtual nodes (`tests.support.virtual_cluster`), in their virtual time."""
 
 import asyncio
 from collections import Counter
@@ -13,8 +13,8 @@ from ironkv.proxy.cluster.link import NodeAddress, NodeLink
 from ironkv.proxy.core import ProxyCore, ProxyOptions
 from ironkv.server.connection import Connection
 from ironkv.system.failures import FailureLog
-from tests.node.virtual import Cluster, Error, VirtualNode
-from tests.proxy.sockets import End, joined
+from tests.support.sockets import End, joined
+from tests.support.virtual_cluster import Cluster, Error, VirtualNode
 
 FIRST_PORT = 7000
 PORT = 6379

@@ -2,10 +2,10 @@
 
 from typing import Any
 
-from tests.modules.shards.node.virtual import Shard, Shards
-from tests.node.virtual import VirtualNode
-from tests.proxy.sockets import End
-from tests.proxy.virtual import FIRST_PORT, VirtualProxy
+from tests.support.sockets import End
+from tests.support.virtual_cluster import VirtualNode
+from tests.support.virtual_proxy import FIRST_PORT, VirtualProxy
+from tests.support.virtual_shards import Shard, Shards
 
 
 class RoutingProxy(VirtualProxy):

@@ -45,8 +45,8 @@ from ironkv.storage.io_thread import Done
 from ironkv.system import clock
 from ironkv.system.clock import ClusterClock
 from ironkv.system.hangup import has_hung_up, is_delivering
-from tests import versions
-from tests.node.exceptions import Planted, Unexpected
+from tests.support import versions
+from tests.support.exceptions import Planted, Unexpected
 
 STARTED_MS = 1_000_000.0
 """Time of the steady clock at the start of a test, in ms."""

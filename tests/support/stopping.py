@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from tests.node.virtual import OpenNode
 from tests.sim.whole import lifecycle
+from tests.support.virtual_cluster import OpenNode
 
 
 class VirtualStop:

@@ -1,4 +1,4 @@
-"""Several clusters of virtual nodes (`tests.node.virtual`) with one clock, as the shards of one cluster."""
+"""Several clusters of virtual nodes (`virtual_cluster`) with one clock, as the shards of one cluster."""
 
 from collections import deque
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from ironkv.modules.shards.state.sharding import Sharding
 from ironkv.replication.peers.connections import Address
 from ironkv.replication.peers.links import Links
 from ironkv.replication.peers.wire import WireError
-from tests.node.virtual import STARTED_MS, Client, Cluster, VirtualClock, VirtualNode
+from tests.support.virtual_cluster import STARTED_MS, Client, Cluster, VirtualClock, VirtualNode
 
 
 class Shard(Cluster):

@@ -8,7 +8,7 @@ from ironkv.proxy.client.client_socket import ClientSocket
 from ironkv.proxy.client.passed_client import decode_client
 from ironkv.proxy.core import TICK_S, ProxyCore
 from ironkv.proxy.handover import Handover
-from tests.proxy.virtual import VirtualProxy
+from tests.support.virtual_proxy import VirtualProxy
 
 
 def continue_in(proxy: ProxyCore, end: Any, passed: bytes) -> ProxyClient:
