@@ -19,7 +19,6 @@ imported all of the module's code, that would include HTTP routes, which in turn
 
 from collections.abc import Mapping, Sequence
 from importlib import import_module
-from types import MappingProxyType
 from typing import Any, NamedTuple
 
 
@@ -45,11 +44,11 @@ class Module(NamedTuple):
     """A subclass of `Recorder`, which adds writes of its own to each entry. Only one module may have one."""
     acl_categories: Sequence[str] = ()
     """Names of ACL categories, other than those of the value types."""
-    redis_modules: Mapping[str, int] = MappingProxyType({})
+    redis_modules: Mapping[str, int] = frozendict()
     """Name and version in MODULE LIST, as major * 10000 + minor * 100 + patch. Libraries look there."""
     redis_libraries: Sequence[str] = ()
     """Files that `loadmodule` may name because the module replaces them, without `lib` and `.so`."""
-    interruptible: Mapping[str, bool] = MappingProxyType({"commands": True})
+    interruptible: Mapping[str, bool] = frozendict(commands=True)
     """Whether a read may be aborted anywhere in a file or folder of the module (`ironkv.interruption`)."""
 
     # -- a node
@@ -69,8 +68,10 @@ class Module(NamedTuple):
 
     proxy_options: Sequence[str] = ()
     """Files with `add_arguments(parser)`, and `frontend(options)`, which returns a `MakeFrontend` or None."""
+    proxy_shards: Sequence[str] = ()
+    """A subclass of `KnownShards`, which follows the slot map. Only one module may have one."""
     proxy_routes: Sequence[str] = ()
-    """A subclass of `Route`, for the clients of a cluster with a slot map. Only one module may have one."""
+    """A subclass of `Route`, for the clients of a cluster with a slot map. It comes with `proxy_shards`."""
 
     # -- the tools
 

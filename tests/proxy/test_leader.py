@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from ironkv.errors import CommandError
-from ironkv.proxy.cluster.known_shards import KnownShards
+from ironkv.modules.shards.proxy.mapped_shards import MappedShards
 from ironkv.proxy.cluster.link import NodeAddress
 from ironkv.state.machine.state_machine import StateMachine
 from tests.support.proxy_clusters import answer_as_stranger, id_of, replace_cluster
@@ -94,7 +94,7 @@ def test_a_shard_of_another_cluster_gives_a_new_proxy_no_map(cluster: Cluster) -
     answer = handlers["IRONKV|LEADER"]
     of_shards = [7, b"shard2", b"map", 0]
     handlers["IRONKV|LEADER"] = lambda *args: [*answer(*args)[:5], b"1", [], of_shards, [0, 0, 0], 0]
-    with mock.patch.object(KnownShards, "_on_report") as on_report:
+    with mock.patch.object(MappedShards, "_on_report") as on_report:
         tracker = VirtualProxy(cluster, nodes=OF_COMMAND_LINE).proxy.shards.first.tracker
         cluster.advance(1_000)
     assert tracker.leader is None

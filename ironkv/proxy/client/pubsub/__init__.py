@@ -5,5 +5,5 @@ Reading order
     subscription_link    is the connection on which the leader sends the messages, and replaces it
     subscriber_progress  remembers which messages the client has received
 
-This package may import the other files of `client`, and whatever `client` may import, but not `routing`.
+This package may import the other files of `client`, and whatever `client` may import.
 """
