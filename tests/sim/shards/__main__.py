@@ -13,6 +13,7 @@ from itertools import count, islice
 from pathlib import Path
 from typing import Any
 
+from tests.sim import proxy_waits
 from tests.sim.shards import cluster
 from tests.sim.shards.faults import FAULTS, STEPS
 
@@ -36,6 +37,7 @@ def replay(seed: int) -> int:
 def many(seeds: Sequence[int], minutes: float, failures: Path, *, only_one: bool) -> int:
     """Run seeds until the time is reached. Each one that fails is appended to `failures`."""
     counts: Counter[Any] = Counter()
+    waits: Counter[str] = Counter()
     began = time.monotonic()
     runs = 0
     failed = 0
@@ -54,6 +56,7 @@ def many(seeds: Sequence[int], minutes: float, failures: Path, *, only_one: bool
                 print(f"{seed}  # {violation[:200]}", file=file)
         else:
             counts += run.counts
+            waits += run.waits
             mark = run.mark
         if runs % 500 == 0:
             print(f"{runs:,} runs, {failed} with a violation", flush=True)
@@ -62,6 +65,7 @@ def many(seeds: Sequence[int], minutes: float, failures: Path, *, only_one: bool
     print(f"{'':13}", *(f"{step:>9}" for step in STEPS))
     for fault in FAULTS:
         print(f"{fault:13}", *(f"{counts[step, fault]:9,}" for step in STEPS))
+    print(proxy_waits.report(waits))
     events = ", ".join(f"{counts[name]:,} {name}" for name in sorted(filter(str.__instancecheck__, counts)))
     print(f"{runs:,} runs, {failed} with a violation; {events}")
     print(f"{time.process_time() / runs:.2f} s of CPU time for each run; the last has the mark {mark:08x}")

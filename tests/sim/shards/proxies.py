@@ -25,6 +25,7 @@ from ironkv.server.connection import Connection
 from ironkv.state.commands.keys.scan import slot_of_cursor
 from ironkv.state.slots import slot_of
 from ironkv.system.failures import FailureLog
+from tests.sim import proxy_waits
 from tests.sim.checks import must
 from tests.sim.shards.access import PASSWORD
 from tests.sim.shards.clients import FORMS, SLOTS_IN_USE, tag_of
@@ -139,6 +140,7 @@ class Proxies:
 
     def end(self) -> Task[None]:
         """Check the final values and the messages, and stop the proxy."""
+        proxy_waits.check_at_last(self.proxy)
         must(len(self._idle) == APPLICATIONS, "an application still waits")
         for application in self._idle:
             yield from application.read_all()

@@ -20,6 +20,7 @@ from pathlib import Path
 from tests.modules.feeds.trials import REFUSED, TRIALS
 from tests.programs import REDIS
 from tests.serial import server
+from tests.sim import proxy_waits
 from tests.sim.whole import branches, cluster, pairs, seeds
 
 SECONDS_A_RUN = (cluster.STORM_MS + cluster.CALM_MS + 1500) / 1000
@@ -50,6 +51,8 @@ class Tally:
     """Successful trials of change feeds, by command."""
     met: Counter[pairs.Pair] = field(default_factory=Counter)
     """Number of runs in which two mechanisms were active at once."""
+    waits: Counter[str] = field(default_factory=Counter)
+    """Waits that the proxy's clients have entered, by name."""
 
     def __add__(self, other: Tally) -> Tally:
         return Tally(*(a + b for a, b in zip(vars(self).values(), vars(other).values(), strict=True)))
@@ -79,6 +82,7 @@ def one(seed: int, redis: Path | None, *, finds_pairs: bool) -> tuple[int, str |
         run.mark,
         run.feeds.trials if run.feeds else Counter(),
         Counter(run.pairs),
+        run.waits,
     )
     return seed, None, tally
 
@@ -183,6 +187,7 @@ def many(
             report(total, len(failed), now - started, end="\r" if sys.stdout.isatty() else "\n")
     for process in processes:
         process.join()
+    print(proxy_waits.report(total.waits))
     report(total, len(failed), time.monotonic() - started)
     if total.trials:
         rarest = min(sorted({trial.name for trial in TRIALS} - {REFUSED}), key=total.trials.__getitem__)
