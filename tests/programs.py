@@ -68,7 +68,7 @@ class Program(Requirement[str]):
 class NodeClients(Requirement[str]):
     """Node.js with the client libraries of `tests/clients/node`. It is found as the path of `node`."""
 
-    OLDEST: Final = 20
+    OLDEST: Final = 26
 
     def find(self) -> str | None:
         if not (ROOT / "tests/clients/node/node_modules/.package-lock.json").exists():
@@ -77,6 +77,20 @@ class NodeClients(Requirement[str]):
             if int(_version_line(path).removeprefix("v").partition(".")[0] or 0) >= self.OLDEST:
                 return str(path)
         return None
+
+
+class PythonClients(Requirement[str]):
+    """The Python 3.14 of `tools/redisvl-env`, with the client libraries that have no release for 3.15.
+
+    It is found as the path of its interpreter. It does not have IronKV.
+    """
+
+    def find(self) -> str | None:
+        environment = BUILD / "redisvl"
+        if not (environment / "installed.txt").exists():
+            return None
+        own = environment / "bin" / "python3.14"
+        return str(own) if own in _paths_of(own.name, environment.name) else None
 
 
 class Installation(NamedTuple):
@@ -126,6 +140,7 @@ ANY_REDIS: Final = Release("redis", (), APT.format("redis-server redis-tools"))
 NODE: Final = NodeClients(
     "Node.js 26 with the client libraries", ("node",), "npm ci --ignore-scripts --prefix tests/clients/node"
 )
+REDISVL: Final = PythonClients("Python 3.14 with redisvl and LangGraph", ("python3.14",), "tools/redisvl-env")
 GARAGE: Final = Program("garage", CONDA.format("garage", "garage=2.2"))
 """An S3 server."""
 CHROMIUM: Final = Program("chromium", APT.format("chromium"), "chromium-browser", "google-chrome")

@@ -1,7 +1,5 @@
-"""LangGraph, unmodified. This test needs `pip install langgraph langgraph-checkpoint-redis`."""
+"""LangGraph, unmodified. Its package for Redis builds on redisvl, so it runs in the same environment."""
 
-import sys
-from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -9,11 +7,12 @@ import pytest
 from ironkv.testing import Server
 from tests.clients.conftest import programs
 from tests.clients.crew import run
+from tests.programs import REDISVL
 
 
 @pytest.mark.system
-@pytest.mark.skipif(find_spec("langgraph") is None, reason="LangGraph is not installed")
 def test_a_long_conversation_meets_the_limit_and_continues_once_it_is_raised(tmp_path: Path) -> None:
+    python = REDISVL.require()
     with Server(parent=tmp_path) as server:
         program = programs("python") / "langgraph_conversation.py"
-        run([sys.executable, str(program), f"redis://127.0.0.1:{server.port}"], tmp_path)
+        run([python, "-E", str(program), f"redis://127.0.0.1:{server.port}"], tmp_path)

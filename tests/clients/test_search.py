@@ -8,7 +8,7 @@ import pytest
 from ironkv.testing import Cluster
 from tests.clients.conftest import programs
 from tests.clients.crew import run
-from tests.programs import NODE
+from tests.programs import NODE, REDISVL
 
 pytestmark = pytest.mark.system
 
@@ -21,11 +21,13 @@ def url(cluster: Cluster) -> str:
     return f"redis://127.0.0.1:{follower.port}/0"  # no other database has indexes
 
 
-@pytest.mark.parametrize("name", ["redis_py_search", "redisvl_search"])
-def test_python_program_succeeds(name: str, url: str, tmp_path: Path) -> None:
-    if name == "redisvl_search" and sys.version_info >= (3, 15):
-        pytest.skip("NOT TESTED: redisvl, which has no release for this Python")
-    run([sys.executable, str(programs("python") / f"{name}.py"), url], tmp_path)
+def test_redis_py_program_succeeds(url: str, tmp_path: Path) -> None:
+    run([sys.executable, str(programs("python") / "redis_py_search.py"), url], tmp_path)
+
+
+def test_redisvl_program_succeeds(url: str, tmp_path: Path) -> None:
+    # -E ignores PYTHONPATH, where tools/oldest-libraries puts libraries that are built for Python 3.15.
+    run([REDISVL.require(), "-E", str(programs("python") / "redisvl_search.py"), url], tmp_path)
 
 
 @pytest.mark.parametrize("name", ["node_redis_4_search", "redis_om", "langchain"])
