@@ -14,8 +14,8 @@ case ${1:-help} in
         [[ $python != "$root/.venv/bin/python" ]] || "$root/tools/venv"
         ;;
     *)
-        # The other commands need no installed packages, and must work without .venv.
-        [[ -x $python ]] || python=$("$root/tools/venv" python)
+        # The other commands need no installed packages. They must work without .venv, and with the .venv of an older Python.
+        "$python" -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null || python=$("$root/tools/venv" python)
         ;;
 esac
 

@@ -25,7 +25,7 @@ PRETENDER = """#!/bin/sh
 echo "$*" >>"{notes}"
 case "$*" in
     *"import venv, ensurepip"*) exit {has_venv} ;;
-    *"version_info < (3, 14, 5)"*) exit {is_old} ;;
+    *"version_info < (3, 15)"*) exit {is_old} ;;
     "-m venv "*)
         mkdir -p "$3/bin"
         cp "$0" "$3/bin/python"
@@ -161,6 +161,21 @@ def test_an_environment_with_an_old_python_is_replaced(checkout: Checkout) -> No
 
 
 @pytest.mark.system
+def test_start_cluster_does_not_run_the_old_python_of_an_environment(checkout: Checkout) -> None:
+    """After `git pull`, `./start_cluster.sh stop` finds a .venv whose Python cannot parse the package."""
+    old = checkout.directory / ".venv/bin/python"
+    old.parent.mkdir(parents=True)
+    old.write_text("#!/bin/sh\nexit 1\n")
+    old.chmod(0o755)
+    script = shutil.copy(ROOT / "start_cluster.sh", checkout.directory)
+    done = subprocess.run(
+        [script, "help"], cwd=ROOT, env=checkout.environment, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done
+    assert "stop" in done.stdout
+
+
+@pytest.mark.system
 def test_the_projects_version_of_python_is_preferred(checkout: Checkout) -> None:
     (checkout.directory / ".python-version").write_text("3.17\n")
     assert checkout.venv("python", PYTHON="").stdout == "python3.17\n"
@@ -172,7 +187,7 @@ def test_an_old_python_is_refused(checkout: Checkout) -> None:
     checkout.python(is_old=True)
     refused = checkout.venv()
     assert refused.returncode == 1
-    assert "IronKV needs Python 3.14.5 or newer, and python3 is" in refused.stderr
+    assert "IronKV needs Python 3.15 or newer, and python3 is" in refused.stderr
 
 
 @pytest.mark.system
