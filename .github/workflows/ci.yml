@@ -10,25 +10,19 @@ permissions:
   contents: read
 
 jobs:
-  python:
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.14", "3.15"]
+  linux:
     uses: ./.github/workflows/run.yml
-    with:
-      python: ${{ matrix.python }}
 
   macos: # what a developer does on a Mac; most of the suite needs Linux
     runs-on: macos-latest
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.14"
+          python-version-file: .python-version
       - run: brew install redis
       - run: |
           /bin/bash start_cluster.sh start

@@ -14,10 +14,10 @@ jobs:
     outputs:
       campaigns: ${{ steps.list.outputs.campaigns }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version-file: .python-version
       - id: list

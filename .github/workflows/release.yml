@@ -35,15 +35,15 @@ jobs:
       CHARTS: ${{ vars.CHARTS }}
       ARCHITECTURES: amd64 arm64
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version-file: .python-version
       - name: Compare the tag with the version
         run: test "$GITHUB_REF_NAME" = "v$(python3 -c 'import ironkv; print(ironkv.__version__)')"
-      - uses: docker/setup-qemu-action@v3
+      - uses: docker/setup-qemu-action@v4
         if: ${{ vars.IMAGE != '' }}
         with:
           platforms: arm64
@@ -52,12 +52,12 @@ jobs:
           tools/release "${IMAGE:---no-image}"
           tools/site
           tar -czf "dist/ironkv-docs-${GITHUB_REF_NAME#v}.tar.gz" -C build/site html
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: package
           path: dist/ironkv-[0-9]*
           if-no-files-found: error
-      - uses: actions/upload-pages-artifact@v4
+      - uses: actions/upload-pages-artifact@v5
         with:
           path: build/site/html
       - name: Log in to the registry
@@ -83,7 +83,7 @@ jobs:
       id-token: write
     steps:
       - id: deployment
-        uses: actions/deploy-pages@v4
+        uses: actions/deploy-pages@v5
 
   # This job comes last, because PyPI never accepts a version twice. It runs none of the project's code.
   pypi:
@@ -95,7 +95,7 @@ jobs:
     permissions:
       id-token: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: package
           path: dist

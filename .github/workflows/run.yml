@@ -4,9 +4,6 @@ name: Run
 on:
   workflow_call:
     inputs:
-      python:
-        type: string
-        default: "3.14"
       option:
         description: Option for tools/test, such as --coverage
         type: string
@@ -28,15 +25,15 @@ jobs:
     timeout-minutes: ${{ inputs.minutes }}
     container:
       # .ci/run needs the packages of Debian 12. Tests mount small disks and create network namespaces.
-      image: python:${{ inputs.python }}-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # Nightly tests run the code of earlier commits: they upgrade from it, and compare with its speed.
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -52,12 +49,12 @@ jobs:
       - name: Show the branch coverage
         if: ${{ !cancelled() && inputs.option == '--coverage' }}
         run: cat build/coverage/summary.txt >>"$GITHUB_STEP_SUMMARY"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: ${{ !cancelled() && inputs.option == '--coverage' }}
         with:
           name: coverage
           path: build/coverage/html
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: ${{ !cancelled() && contains(inputs.campaign, 'an hour') }}
         with:
           name: ${{ inputs.campaign }}
