@@ -5,8 +5,6 @@
 
 Each program has its own database, so that they can run in parallel, and checks its own results.
 `npm ci --ignore-scripts --prefix tests/clients/node` installs the dependencies of the programs in `node/`.
-Its package.json overrides the version of an optional accelerator of BullMQ. Its newest version refers to
-files that do not exist.
 `tools/redisvl-env` installs redisvl and LangGraph with a Python of their own. `redisvl-env.txt` has their
 versions.
 """
