@@ -27,7 +27,7 @@ GUIDES = ["docs/json-and-bloom.md", SEARCH, "docs/change-feed.md"]
 
 
 def installs_packages(page: str) -> bool:
-    return any(command.startswith("pip install") for command, _ in examples(text_of(page)))
+    return any("pip install" in command for command, _ in examples(text_of(page)))
 
 
 @pytest.mark.system

@@ -12,7 +12,7 @@ from pathlib import Path
 from ironkv.admin.local.proxy import PROXY_PORT
 from ironkv.cli.local.ports import FIRST_NODE_PORT, PROXY_ABOVE
 from ironkv.testing import wait_for
-from tests.programs import ANY_REDIS
+from tests.programs import ANY_REDIS, REDISVL
 from tools.docs import recording
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -135,10 +135,12 @@ class Terminal:
             if command.startswith("ironkv serve"):
                 self.serve(command, int(command.partition("--port ")[2].split()[0]))
                 continue
+            if command.startswith("python3.14 "):  # the PATH need not have it
+                command = command.replace("python3.14", shlex.quote(REDISVL.require()), 1)
             done = self.run(command)
             fails = re.search("^[!✗] ", shown, re.MULTILINE) is not None
             assert done.returncode == int(fails), f"$ {command}\n{done.stdout}{done.stderr}"
-            if shown and command.startswith(("redis-cli", "python ", "ironkv-dump")):
+            if shown and command.startswith(("redis-cli", "python ", "agent-env/bin/python ", "ironkv-dump")):
                 assert without_times(done.stdout) == without_times(shown), command
             else:
                 assert "(error)" not in done.stdout, command
