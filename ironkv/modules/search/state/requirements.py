@@ -1,20 +1,18 @@
 """Tells whether this machine can load the libraries of the search engine, without loading them.
 
-NumPy's wheels need the instructions of x86-64-v2 since version 2.4. The CPU models `kvm64` and `qemu64` of
-virtual machines do not have them. There, `import numpy` raises no exception, but kills the process with
-SIGILL. A node with an index in its log would crash again at each start.
+NumPy's wheels need the instructions of x86-64-v2. The CPU models `kvm64` and `qemu64` of virtual machines do
+not have them. There, `import numpy` raises no exception, but kills the process with SIGILL. A node with an
+index in its log would crash again at each start.
 """
 
 import ctypes
 import platform
 from contextlib import suppress
-from importlib import metadata
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
 LIBRARIES: Final = ("numpy", "pyroaring", "Stemmer")
-FIRST_NUMPY_FOR_V2: Final = (2, 4)
 _V2_BITS: Final = {"ssse3": 9, "sse4_1": 19, "sse4_2": 20, "popcnt": 23}
 """Features of x86-64-v2 by their names in /proc/cpuinfo, with their bits in ECX of CPUID's leaf 1."""
 
@@ -24,10 +22,10 @@ def engine_problem() -> str:
     for name in LIBRARIES:
         if find_spec(name) is None:
             return f"the Python module {name} is missing: install IronKV again, and restart the node"
-    if (missing := missing_cpu_features()) and _numpy_version() >= FIRST_NUMPY_FOR_V2:
+    if missing := missing_cpu_features():
         return (
             f"NumPy needs an x86-64-v2 CPU, and this one has no {', '.join(missing)}: give the virtual "
-            "machine a newer CPU model, or install 'numpy<2.4', and restart the node"
+            "machine a newer CPU model, and restart the node"
         )
     return ""
 
@@ -46,10 +44,3 @@ def missing_cpu_features() -> list[str]:
             if line.startswith("flags"):
                 return [name for name in _V2_BITS if name not in line.split()]
     return []
-
-
-def _numpy_version() -> tuple[int, ...]:
-    try:
-        return tuple(map(int, metadata.version("numpy").split(".")[:2]))
-    except metadata.PackageNotFoundError:
-        return FIRST_NUMPY_FOR_V2

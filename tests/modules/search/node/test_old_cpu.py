@@ -21,7 +21,6 @@ def use_old_cpu(monkeypatch):
 
     def use():
         monkeypatch.setattr(requirements, "missing_cpu_features", lambda: ["sse4_2"])
-        monkeypatch.setattr(requirements.metadata, "version", lambda name: "2.4.0rc1")
         monkeypatch.setattr(indexer, "import_engine", crash)
 
     return use
@@ -76,12 +75,6 @@ def test_follower_applies_the_index_of_its_leader(cluster, use_old_cpu, monkeypa
     assert client.ask(COUNT) == [[3]]
     assert follower.client().ask("FT._LIST", "DBSIZE") == [[b"i"], 3]
     assert info(follower.client())["search_broken_indexes"] == "1"
-
-
-def test_older_numpy_runs_on_an_old_cpu(use_old_cpu, monkeypatch):
-    use_old_cpu()
-    monkeypatch.setattr(requirements.metadata, "version", lambda name: "2.3.5")
-    assert requirements.engine_problem() == ""
 
 
 def test_missing_library_is_named(monkeypatch):
