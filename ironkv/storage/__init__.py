@@ -41,6 +41,7 @@ Reading order
     archive_marks         keeps entries in the log until the archives have them
     disk_space            the reserve of free disk space
     integrity_check       searches the files for corruption
+    lmdb_walk             the child process that reads the files for that search
     page_cache            makes that search read from the disk instead of the page cache
     lmdb_pages, damaged_journal   read what can be salvaged from corrupt files
 """

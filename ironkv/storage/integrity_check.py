@@ -9,21 +9,20 @@ of the check, such as a file system without mmap or a child that the OOM killer 
 """
 
 import errno
-import faulthandler
 import os
-import resource
 import signal
+import subprocess
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from struct import Struct
-from typing import Any, Final
-
-import lmdb
+from typing import Final
 
 from ironkv.errors import FatalError
+from ironkv.storage import lmdb_walk
 from ironkv.storage.advice import after_damage
 from ironkv.storage.directory import locked, release
-from ironkv.storage.lmdb_env import LMDB_SYSTEM_ERRORS, check_mappable
+from ironkv.storage.lmdb_env import check_mappable
+from ironkv.system.child_python import start_module
 from ironkv.system.file_status import exists
 
 PARTS: Final = ("journal", "snapshots")
@@ -32,14 +31,8 @@ HEADER: Final = 16
 """Size of a page's header in bytes."""
 _META: Final = Struct("=IIQQI44s48sQQ")
 """Magic, version, address, map size, page size, two table descriptions, last page, transaction number."""
-TABLES_MAX: Final = 16
 STEP_BYTES: Final = 4 << 20
 """Bytes of records after which the child reports its progress."""
-PROGRESS: Final = b"\0"
-"""Byte by which the child reports `STEP_BYTES`. All other bytes are the text of an error."""
-INCONSISTENT: Final = 1
-UNCHECKED: Final = 2
-"""Exit statuses of the child: the file is corrupt; or the check has failed for another reason."""
 CRASHES: Final = (signal.SIGSEGV, signal.SIGABRT, signal.SIGFPE, signal.SIGILL, signal.SIGTRAP)
 """Signals that LMDB causes when it follows corrupt pages."""
 
@@ -82,25 +75,28 @@ def _damage(file: Path, report: Report) -> str:
     if why := damage_of_metas(file):
         return why
     check_mappable(file)
-    receiver, sender = os.pipe()
-    child = os.fork()
-    if not child:
-        os.close(receiver)
-        _go_first(file, sender)
-    os.close(sender)
-    checked = 0
-    with open(receiver, "rb", buffering=0) as pipe:
-        while (byte := pipe.read(1)) == PROGRESS:
-            checked += STEP_BYTES
-            report(file, checked)
-        reason = (byte + pipe.read()).decode(errors="replace")
-    status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
-    if status == 0:
-        return ""
-    if status == -signal.SIGBUS:
-        return "it is truncated, or the disk cannot be read"
-    if status == INCONSISTENT or -status in CRASHES:
-        return "its pages are inconsistent"
+    steps = 0
+    text = bytearray()
+    with start_module(lmdb_walk.__name__, file.parent, STEP_BYTES, stderr=subprocess.PIPE) as child:
+        assert child.stderr is not None
+        while byte := child.stderr.read(1):
+            if byte != lmdb_walk.PROGRESS:
+                text += byte
+                continue
+            if steps:
+                report(file, steps * STEP_BYTES)
+            steps += 1
+            text.clear()  # such as a warning at Python's start
+    status = child.returncode
+    if steps:  # otherwise the child has failed before it opened the file, which says nothing about the file
+        if status == 0:
+            return ""
+        if status == -signal.SIGBUS:
+            return "it is truncated, or the disk cannot be read"
+        if status == lmdb_walk.INCONSISTENT or -status in CRASHES:
+            return "its pages are inconsistent"
+    last_line = text.decode(errors="replace").strip().rpartition("\n")[2]
+    reason = last_line or f"the process that read it exited with status {status}"
     if status < 0:
         reason = f"the process that read it was killed by signal {-status}"
     raise OSError(
@@ -131,44 +127,3 @@ def damage_of_metas(file: Path) -> str:
     if other[:2] != first[:2] or other[-1] % 2 == 0 or abs(other[-1] - first[-1]) != 1:
         return "its first two pages contradict each other"
     return ""
-
-
-def _go_first(file: Path, pipe: int) -> None:
-    """Read the file in the child process, which exits here. Report progress as bytes on `pipe`."""
-    status = UNCHECKED
-    try:
-        faulthandler.disable()
-        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-        os.dup2(os.open(os.devnull, os.O_WRONLY), 2)  # hide the messages of LMDB's assertions
-        _walk(file.parent, pipe)
-        status = 0
-    except BaseException as error:
-        if isinstance(error, OSError | MemoryError | KeyboardInterrupt) or type(error) in LMDB_SYSTEM_ERRORS:
-            os.write(pipe, (str(error) or type(error).__name__).encode(errors="replace"))
-        else:
-            status = INCONSISTENT
-    finally:
-        os._exit(status)
-
-
-def _walk(path: Path, pipe: int) -> None:
-    unreported = 0
-    with lmdb.open(bytes(path), max_dbs=TABLES_MAX, readonly=True, lock=False, create=False) as environment:
-        with environment.begin() as txn:
-            names = list(txn.cursor().iternext(values=False))
-        for name in names:
-            table = environment.open_db(name, create=False)
-            with environment.begin(db=table, buffers=True) as txn:
-                stat: dict[str, Any] = dict(txn.stat(table))
-                left = int(stat["entries"])
-                for _, value in txn.cursor():
-                    left -= 1
-                    if left < 0:  # the pages form a cycle
-                        break
-                    value[-1:].tobytes()
-                    unreported += len(value)
-                    while unreported >= STEP_BYTES:
-                        unreported -= STEP_BYTES
-                        os.write(pipe, PROGRESS)
-                if left:
-                    raise FatalError(f"{path} has {left} fewer keys in table {name!r} than its header says")

@@ -28,14 +28,13 @@ import lmdb
 
 from ironkv.storage.disk_space import disable_copy_on_write
 from ironkv.storage.flush import sync_directory
+from ironkv.storage.lmdb_walk import LMDB_SYSTEM_ERRORS
 from ironkv.system.file_status import exists
 
 LOCK_BYTES: Final = 8192
 """Size of LMDB's lock file for 126 readers."""
 SHARED_MEMORY: Final = "/dev/shm"
 """A directory whose files are in memory. Linux has it, but macOS does not."""
-LMDB_SYSTEM_ERRORS: Final = (lmdb.Error, lmdb.ReadonlyError, lmdb.LockError, lmdb.DiskError)
-"""Exact types of the exceptions by which LMDB passes on an error of the operating system."""
 
 
 def open_env(

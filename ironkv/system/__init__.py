@@ -17,6 +17,7 @@ These modules know nothing about Raft or Redis, and can be read in any order:
 - `hangup`: detects that a peer has closed a socket even if unread bytes remain, and whether the peer has
   received all output.
 - `threads`: aborts the work of another thread by raising an exception in it.
+- `child_python`: runs a module in a new Python process, without a fork.
 - `systemd`: notifications for the service manager.
 - `cgroups`: the memory limit of a container or service. `heap` returns free pages to the system.
 - `process_info`: the command lines of processes, and which process listens on a port.

@@ -5,7 +5,6 @@ import re
 import shlex
 import shutil
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -14,7 +13,6 @@ from ironkv.cli.offline import skip
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry, EntryKind, Persist, WriteId
-from ironkv.state.keyspace.database import Database
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.receipts import SKIPPED_REPLY, after_skip
 from ironkv.state.tables.registry import Tables
@@ -23,6 +21,7 @@ from ironkv.storage.codec import checksum_of
 from ironkv.storage.skips import FILE
 from ironkv.testing import Cluster, Server, wait_for
 from tests.cli.conftest import STAMP_MS, Builder
+from tests.support.child_python import run_first_in_children
 from tests.support.offline_tools import POISON, append, arguments, held
 
 pytestmark = pytest.mark.system
@@ -131,24 +130,34 @@ def test_entry_that_kills_or_blocks_the_process_is_found(
 ) -> None:
     builder.write("SET later 1", commit=False)
     builder.crash()
-    decode = entry_codec.decode_all
+    poisoned = f"""
+import os, time
+from ironkv.state.machine import entry_codec
 
-    def poisoned(data: bytes) -> object:
-        if b"key3" in data:
-            exec(f"import os, time; {work}")
-        return decode(data)
+def poisoned(data, decode=entry_codec.decode_all):
+    if b"key3" in data:
+        {work}
+    return decode(data)
 
-    monkeypatch.setattr(entry_codec, "decode_all", poisoned)
+entry_codec.decode_all = poisoned
+"""
+    run_first_in_children(poisoned, monkeypatch, builder.path.parent)
     failure = skip.first_failure(builder.path, 1.0)
     assert failure is not None
     assert failure.index == 4
     assert why in failure.why
 
 
-def find_or_fail(db: Database, key: bytes, *more: bool, find: Any = Database.find) -> Any:
+FAILING_FIND = """
+from ironkv.state.keyspace.database import Database
+
+def find_or_fail(db, key, *more, find=Database.find):
     if key == b"poison":
         raise MemoryError
     return find(db, key, *more)
+
+Database.find = find_or_fail
+"""
 
 
 @pytest.mark.system
@@ -176,7 +185,7 @@ def test_one_item_is_skipped_equally_on_all_nodes_and_the_others_stay(
     entry = append(builder, entry_codec.encode(STAMP_MS + 9, items, receipts))
     builder.crash()
     paths = [builder.path, shutil.copytree(builder.path, builder.path.with_name("n2"))]
-    monkeypatch.setattr(Database, "find", find_or_fail)
+    run_first_in_children(FAILING_FIND, monkeypatch, builder.path.parent)
 
     assert main(["skip", str(builder.path)]) == 1
     shown = capsys.readouterr().out

@@ -2,13 +2,11 @@
 
 import os
 import shutil
-import signal
 import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
 
-import lmdb
 import pytest
 
 from ironkv.cli.offline.data_dir import OfflineNode
@@ -21,6 +19,7 @@ from ironkv.storage.lmdb_env import open_env
 from ironkv.testing import free_ports, surroundings
 from tests.cli.conftest import Builder, fill
 from tests.programs import MERGERFS, MOUNT
+from tests.support.child_python import run_first_in_children
 from tests.support.small_disk import small_disk
 
 PAGE = 4096
@@ -166,27 +165,26 @@ def test_a_file_that_cannot_be_opened_is_named_and_is_no_fatal_error(tmp_path: P
         open_env(tmp_path, 1 << 20, (b"entries",), readonly=False)
 
 
-def killed(path: Path, pipe: int) -> None:
-    os.kill(os.getpid(), signal.SIGKILL)
-
-
-def without_memory(path: Path, pipe: int) -> None:
-    raise MemoryError
-
-
-def without_files(path: Path, pipe: int) -> None:
-    raise lmdb.Error("Too many open files")
+AT_OPEN = "import lmdb, os\ndef fail(*_, **__): {}\nlmdb.open = fail"
 
 
 @pytest.mark.system
 @pytest.mark.parametrize(
-    ("walk", "reason"),
-    [(killed, "killed by signal 9"), (without_memory, "MemoryError"), (without_files, "Too many open files")],
+    ("code", "reason"),
+    [
+        (AT_OPEN.format("os.kill(os.getpid(), 9)"), "killed by signal 9"),
+        (AT_OPEN.format("raise MemoryError"), "MemoryError"),
+        (AT_OPEN.format("raise lmdb.Error('Too many open files')"), "Too many open files"),
+        ("import sys; sys.modules['lmdb'] = None", "ModuleNotFoundError"),
+        ("import os, resource as r; r.setrlimit(r.RLIMIT_CORE, (0, 0)); os.abort()", "killed by signal 6"),
+        ("import os; os._exit(0)", "exited with status 0"),
+    ],
+    ids=["killed", "no memory", "no files", "no library", "crash at the start", "exit at the start"],
 )
 def test_a_check_that_fails_is_no_sign_of_damage(
-    whole: Path, monkeypatch: pytest.MonkeyPatch, walk: Callable[[Path, int], None], reason: str
+    whole: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: str, reason: str
 ) -> None:
-    monkeypatch.setattr("ironkv.storage.integrity_check._walk", walk)
+    run_first_in_children(code, monkeypatch, tmp_path)
     for accept_loss in (False, True):
         with pytest.raises(OSError, match=f"could not be checked: .*{reason}"):
             open_node(whole, accept_loss=accept_loss)

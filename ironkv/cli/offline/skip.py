@@ -15,16 +15,20 @@ the index and the term of the entry, so Raft does not notice the change (see `st
 
 import argparse
 import ctypes
-import multiprocessing
+import mmap
+import os
 import shlex
 import signal
+import sys
 import time
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
-from multiprocessing.connection import Connection
+from multiprocessing.connection import Connection, Pipe
 from pathlib import Path
-from typing import Any, Final
+from tempfile import TemporaryFile
+from typing import Any, Final, NoReturn
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
@@ -36,7 +40,9 @@ from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import Deferred
 from ironkv.storage.advice import UPGRADE_GUIDE, is_single_server
 from ironkv.storage.codec import checksum_of
+from ironkv.storage.lmdb_env import SHARED_MEMORY
 from ironkv.storage.skips import SKIPPED, Skip, read_skips, record_skip
+from ironkv.system.child_python import start_module
 
 TIMEOUT_S: Final = 60.0
 SHOWN: Final = 20
@@ -225,15 +231,20 @@ def first_failure(directory: Path, timeout_s: float, quiet: bool = True) -> Fail
 
 def _replay_in_child(directory: Path, timeout_s: float, quiet: bool, examined: int) -> Failure | None:
     """Run `_replay` in a child process, because the replay may crash or hang just as the node did."""
-    context = multiprocessing.get_context("fork")
-    applying: Any = context.Value(_Position, lock=False)
-    receiver, sender = context.Pipe(duplex=False)
-    child = context.Process(target=_replay, args=(directory, examined, applying, sender), daemon=True)
-    child.start()
-    sender.close()
-    index = 0
-    since = time.monotonic()
-    with output.progress(quiet) as report:  # after the fork, because the progress bar starts a thread
+    with ExitStack() as stack:
+        folder = SHARED_MEMORY if os.access(SHARED_MEMORY, os.W_OK) else None  # the disk may be full
+        shared = stack.enter_context(TemporaryFile(buffering=0, dir=folder))
+        shared.write(bytes(_Position()))
+        applying = _Position.from_buffer(mmap.mmap(shared.fileno(), 0))
+        receiver, sender = Pipe(duplex=False)
+        stack.enter_context(receiver)
+        with sender:
+            files = shared.fileno(), sender.fileno()
+            child = stack.enter_context(start_module(__name__, directory, examined, *files, pass_fds=files))
+        stack.callback(child.kill)
+        index = 0
+        since = time.monotonic()
+        report = stack.enter_context(output.progress(quiet))
         while not receiver.poll(0.05):
             if index:
                 report(f"replaying the journal: entry {index:,}", None)
@@ -241,21 +252,25 @@ def _replay_in_child(directory: Path, timeout_s: float, quiet: bool, examined: i
                 index = applying.index
                 since = time.monotonic()
             elif index and time.monotonic() - since > timeout_s:
-                child.kill()
-                child.join()
                 return Failure(index, applying.item, f"it takes longer than {timeout_s:g} s")
-    try:
-        why = receiver.recv()
-    except EOFError:
-        child.join()
-        number = -(child.exitcode or 0)
-        why = (
-            f"the process was killed by {signal.Signals(number).name}" if number > 0 else "the process exited"
-        )
-    child.join()
+        try:
+            why = receiver.recv()
+        except EOFError:
+            number = -child.wait()
+            why = "the process exited"
+            if number > 0:
+                why = f"the process was killed by {signal.Signals(number).name}"
     if why is not None and not applying.index:
         raise FatalError(why)
     return Failure(applying.index, applying.item, why) if why is not None else None
+
+
+def _run_child(directory: Path, examined: int, shared_fd: int, sender_fd: int) -> NoReturn:
+    """Run the child process that `_replay_in_child` has started."""
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # Ctrl-C prints no traceback
+    applying = _Position.from_buffer(mmap.mmap(shared_fd, 0))
+    _replay(directory, examined, applying, Connection(sender_fd, readable=False))
+    os._exit(0)  # or Python would free the state key by key
 
 
 def _replay(directory: Path, examined: int, applying: _Position, sender: Connection) -> None:
@@ -431,3 +446,7 @@ def _repaired(node: OfflineNode, skip: Skip, options: argparse.Namespace) -> Ent
 
 def _print(options: argparse.Namespace, text: str, **facts: object) -> None:
     output.result(options, text, directory=str(options.directory), **facts)
+
+
+if __name__ == "__main__":
+    _run_child(Path(sys.argv[1]), *map(int, sys.argv[2:]))
