@@ -39,6 +39,7 @@ from bench import (
 from bench.machine import IN_MEMORY, describe, disk_directory
 from bench.report import Report
 from ironkv.storage.disk_space import filesystem
+lazy from bench.faults import trials  # imports redis-py, which only the tests install
 
 SECTIONS = (
     "regression", "headline", "reads", "workloads", "ways", "durable", "jobs", "rates", "proxy", "memory",
@@ -158,8 +159,6 @@ def _measure(
         case "busy":
             report.busy = busy.measure(parent, report.rounds, log)
         case "faults":
-            from bench.faults import trials  # imports redis-py, which only the tests install
-
             report.faults = trials.measure(parent, report.rounds, log)
 
 

@@ -15,6 +15,8 @@ from pathlib import Path
 from statistics import median
 from typing import Final, NamedTuple
 
+lazy import numpy as np  # `_vectors` first limits the threads of numpy
+
 from bench.goals import Goal
 from bench.servers import redis
 from ironkv.admin.client.connection import Client, info
@@ -272,8 +274,6 @@ def _text(node: _Node, parent: Path, found: SearchFigures) -> None:
 
 def _vectors(node: _Node, dimensions: int, found: SearchFigures) -> None:
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # as in the node
-    import numpy as np
-
     count = found.documents
     vectors = np.random.default_rng(1).random((count, dimensions), dtype=np.float32)
     node.load(count, lambda number: [*_seven_fields(count, number), "v", vectors[number].tobytes()])

@@ -224,7 +224,8 @@ def _serve(settings: Settings) -> int:
     gc.set_threshold(*GC_THRESHOLDS)
     try:
         _check_files(Path(settings.node.data_dir))
-        # Imported late, so that `--help` and an error in the settings need not wait for these.
+        # Imported late, so that `--help` and an error in the settings need not wait for these. Lazy imports
+        # would run after `_free_ports`, and leave other programs more time to take a chosen port.
         from ironkv.features.memory.allocator import configure_allocator
         from ironkv.node.node import Node
         from ironkv.web.node_adapter import open_http

@@ -2,7 +2,8 @@
 
 pytest loads this plugin in every test run on a machine where IronKV is installed, even for unrelated
 projects. To keep that cheap, this module is not part of the package `ironkv.testing`, and only imports that
-package when a test uses one of the fixtures.
+package when a test uses one of the fixtures. A `lazy import` would not do, because pytest reads every name of
+a plugin.
 """
 
 from collections.abc import Iterator

@@ -10,16 +10,16 @@ from collections.abc import Sequence
 from ironkv import exit_status
 from ironkv.system.log_output import protect_standard_error
 
+# Lazy, so that Ctrl-C during these imports prints no traceback, and --help need not wait for `failure`.
+lazy from ironkv.cli.failure import guarded
+lazy from ironkv.cli.parser import parse
+
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command line, by default that of this process, and return its exit status."""
     _prepare_streams()
     try:
-        from ironkv.cli.parser import parse  # here, so that Ctrl-C during its imports prints no traceback
-
         options = parse(sys.argv[1:] if arguments is None else arguments)
-        from ironkv.cli.failure import guarded  # late, because --help need not wait for its imports
-
         os.umask(0o077)  # backups, data directories and logs hold values and password hashes
         atexit.register(gc.freeze)  # or Python would free a loaded state key by key, for seconds
         return guarded(options)

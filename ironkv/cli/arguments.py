@@ -16,6 +16,10 @@ from ironkv import exit_status
 from ironkv.system.redaction import without_secrets
 from ironkv.version import full_version
 
+# `ironkv --help` must not pay for these imports.
+lazy from ironkv.config import archive_url
+lazy from ironkv.system.user_input import InputError, expanded, without_line_break
+
 if TYPE_CHECKING:
     from _typeshed import SupportsWrite
 
@@ -297,8 +301,6 @@ def path(text: str) -> Path:
 
 def file_name(text: str) -> str:
     """Check a path that stays a string, and may be empty. A shell leaves the `~` in `--dir=~/shop`."""
-    from ironkv.system.user_input import InputError, expanded  # `ironkv --help` must not pay for this import
-
     try:
         return expanded(text) if text.startswith("~") else text
     except InputError as error:
@@ -306,8 +308,6 @@ def file_name(text: str) -> str:
 
 
 def password(text: str) -> str:
-    from ironkv.system.user_input import InputError, without_line_break  # late, as above
-
     try:
         return without_line_break(text, "the password")
     except InputError as error:
@@ -321,8 +321,6 @@ def path_or_stream(text: str) -> Path | None:
 
 def url(text: str) -> str:
     """Check the URL of an archive."""
-    from ironkv.config import archive_url  # `ironkv --help` must not pay for this import
-
     try:
         return archive_url.normalized(text)
     except ValueError as error:
@@ -333,8 +331,6 @@ def or_url(other: Callable[[str], object]) -> Callable[[str], object]:
     """Return the type of an argument that is the URL of an archive, or else has the type `other`."""
 
     def checked(text: str) -> object:
-        from ironkv.config import archive_url  # `ironkv --help` must not pay for this import
-
         return url(text) if archive_url.is_url(text) else other(text)
 
     return checked

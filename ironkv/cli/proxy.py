@@ -238,7 +238,8 @@ def _nodes(options: argparse.Namespace) -> list[tuple[str, int, str]]:
 
 
 def run(options: argparse.Namespace) -> int:
-    # Late, because the help of `ironkv` need not wait for the command table.
+    # Late, because the help of `ironkv` need not wait for the command table. Not lazy, because these must
+    # be loaded before the fork and before `gc.freeze`.
     import uvloop
 
     from ironkv.proxy.cluster.link import NodeAddress

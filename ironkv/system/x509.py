@@ -10,6 +10,8 @@ import warnings
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
+lazy from cryptography import x509  # a node without TLS saves the memory of this library
+
 _PEM: Final = re.compile(rb"-----BEGIN (TRUSTED |X509 )?CERTIFICATE-----([^-]+)-----END")
 _VALIDITY: Final = re.compile(rb"\x30[\x1e\x20\x22]" + 2 * rb"(?:\x17\x0d|\x18\x0f)(\d{12}|\d{14})Z")
 """The validity period in DER: a sequence of two times, whose years have two or four digits (RFC 5280)."""
@@ -43,8 +45,6 @@ def parse(pem: bytes) -> list[Certificate | None]:
 
 
 def _certificate(der: bytes) -> Certificate:
-    from cryptography import x509  # a node without TLS saves the memory of this library
-
     # The library warns about details that OpenSSL accepts, such as the serial number 0 of Go Daddy's roots.
     warnings.filterwarnings("ignore", module=re.escape(__name__))
     try:

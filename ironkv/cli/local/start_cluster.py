@@ -29,6 +29,9 @@ from ironkv.cli.local.ports import (
 )
 from ironkv.system.file_status import exists
 
+# Lazy, because it needs more than the standard library.
+lazy from ironkv.modules.shards.cli import sharding
+
 NODES: Final = 3
 
 EPILOG: Final = f"""\
@@ -243,10 +246,6 @@ def _form_shards(directory: ClusterDirectory, cluster: NodeSet) -> None:
     """Form the shards of a new directory, once all their nodes run."""
     is_new = exists(directory.sharded_mark) and not exists(directory.formed_mark)
     if is_new and all(node.process() is not None for node in cluster.nodes):
-        from ironkv.modules.shards.cli import (
-            sharding,  # late, because it needs more than the standard library
-        )
-
         sharding.form(directory, cluster)
 
 

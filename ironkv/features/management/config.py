@@ -28,6 +28,9 @@ from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command, every, find
 from ironkv.system.open_files import raise_open_files_limit
 
+# Lazy, because tomlkit would add 5 % to the start.
+lazy from ironkv.features.management.config_rewrite import rewrite
+
 
 class ConfigCommands(Feature):
     """CONFIG and its subcommands."""
@@ -167,8 +170,6 @@ class ConfigCommands(Feature):
         """
         if not self.settings.config_file:
             raise CommandError("ERR The server is running without a config file")
-        from ironkv.features.management.config_rewrite import rewrite  # tomlkit would add 5 % to the start
-
         rewrite(self.settings.config_file, self.settings, sorted(self.server.live_settings.changed))
         return OK
 

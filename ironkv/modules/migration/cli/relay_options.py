@@ -17,6 +17,10 @@ from ironkv.modules.migration.client.sentinels import ANSWER_S
 from ironkv.modules.migration.state.switch import source_names
 from ironkv.system.user_input import secret_in
 
+# Lazy, because the help of `ironkv` need not wait for the command table.
+lazy from ironkv.modules.migration.proxy.relay import Relay, RelaySource
+lazy from ironkv.proxy.cluster.link import NodeAddress
+
 if TYPE_CHECKING:
     from ironkv.proxy.client.client import MakeSocket
     from ironkv.proxy.cluster.link import ProxyNetwork
@@ -40,10 +44,6 @@ def frontend(options: argparse.Namespace) -> MakeFrontend | None:
     url: connection_options.Url | SentinelUrl | None = options.relay_to
     if url is None:
         return None
-    # Late, because the help of `ironkv` need not wait for the command table.
-    from ironkv.modules.migration.proxy.relay import Relay, RelaySource
-    from ironkv.proxy.cluster.link import NodeAddress
-
     if url.user or url.password is not None or getattr(url, "database", None) is not None:
         raise WrongUsage(
             "--relay-to takes no login and no database: each client sends its own AUTH and SELECT"

@@ -17,6 +17,11 @@ from ironkv.state.commands.local import declare
 from ironkv.state.commands.table import READ, Args, command, prefixes_of, size_hint_of
 from ironkv.state.keyspace.keyspace import Database
 
+# Lazy, because these need numpy. Use them only after `view_of`, see `import_engine`.
+lazy from ironkv.modules.search.state.aggregation.aggregate import aggregate
+lazy from ironkv.modules.search.state.aggregation.request import parse_aggregate
+lazy from ironkv.modules.search.state.search import parse_search, search, tag_values
+
 _QUERY: Final = f"readonly @read {OF_SEARCH} +uses_index +queries_index"
 
 
@@ -31,8 +36,6 @@ def ft_search(db: Database, args: Args, now_ms: int) -> Reply:
     [PARAMS count name value [name value ...]] [DIALECT dialect]
     """
     view = view_of(db, args[1])
-
-    from ironkv.modules.search.state.search import parse_search, search
 
     return search(view, parse_search(view.definition, args, settings_of(db)))
 
@@ -52,9 +55,6 @@ def ft_aggregate(db: Database, args: Args, now_ms: int) -> Reply:
     """
     view = view_of(db, args[1])
 
-    from ironkv.modules.search.state.aggregation.aggregate import aggregate
-    from ironkv.modules.search.state.aggregation.request import parse_aggregate
-
     return aggregate(view, parse_aggregate(view.definition, args, settings_of(db)))
 
 
@@ -62,8 +62,6 @@ def ft_aggregate(db: Database, args: Args, now_ms: int) -> Reply:
 def ft_tagvals(db: Database, args: Args, now_ms: int) -> Reply:
     """Return the different values of a TAG field: FT.TAGVALS index field."""
     view = view_of(db, args[1])
-
-    from ironkv.modules.search.state.search import tag_values
 
     return tag_values(view, args[2])
 

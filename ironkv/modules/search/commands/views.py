@@ -50,9 +50,11 @@ from ironkv.state.slots import slot_of
 from ironkv.state.types.packing import PackedValue
 from ironkv.state.types.values import Value
 
+# Lazy, because it needs numpy. Use it only once there are contents, see `import_engine`.
+lazy from ironkv.modules.search.state.view import IndexView
+
 if TYPE_CHECKING:
     from ironkv.modules.search.state.contents import IndexContents
-    from ironkv.modules.search.state.view import IndexView
 
 APART_MAX: Final = 2_000
 """Maximum documents that a query puts in a temporary index if the real index is not built."""
@@ -139,10 +141,6 @@ def view_of(db: Database, name: bytes, *, apart_max: int | None = None) -> Index
     else:
         contents = index.ensure_contents()
         changed = [*dict.fromkeys([*contents.due(keyspace.now_ms), *_keys_of_draft(keyspace, definition)])]
-
-    from ironkv.modules.search.state.view import (
-        IndexView,  # only now that there are contents, see `import_engine`
-    )
 
     read = partial(_load, indexed, definition.on)
     return IndexView(contents, read, changed, _indexer(keyspace).free_bytes)
