@@ -39,7 +39,7 @@ CONNECT: Final = "(connect)"
 """Stands for a new connection that sends PING and closes."""
 IDLE: Final = "(an idle second)"
 """Stands for the periodic work of a server that gets no request."""
-_MORE: Final = object()
+_MORE: Final = sentinel("_MORE")
 
 
 class Probe(NamedTuple):

@@ -10,7 +10,7 @@ import hiredis
 
 type Request = Sequence[object]
 TIMEOUT_S: Final = 120
-_MORE: Final = object()
+_MORE: Final = sentinel("_MORE")
 
 
 class Chunk(NamedTuple):

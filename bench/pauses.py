@@ -47,7 +47,7 @@ GOALS: Final = {
     "UNLINK": Goal("worst latency after UNLINK of large values", 20, " ms"),
 }
 OWN: Final = "IronKV"
-_MORE: Final = object()
+_MORE: Final = sentinel("_MORE")
 
 
 class Phase(NamedTuple):

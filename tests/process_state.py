@@ -18,7 +18,6 @@ KNOWN = {
     "state.commands.table.RETIRED": "filled at import",
     "state.commands.table.TABLE": "filled at import; the counters in its rows are reset",
     "state.commands.table.UNSUPPORTED": "filled at import",
-    "state.keyspace.accesses._NO_RECORDS": "stays empty",
     "state.tables.encoding_limits.active": "reset",
     "state.types.recent.clearers": "filled at import",
     "state.types.stream_blocks._word_sizes": "reset",

@@ -20,7 +20,7 @@ class ModulePart:
     requests that runs after the ACL check, `Guard`:
 
         class CountersPart(ModulePart):
-            gates = {CounterGate: Guard}
+            gates = frozendict({CounterGate: Guard})
 
             def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
                 self.counters = Counters(server, features.authorizer)
@@ -29,13 +29,13 @@ class ModulePart:
                 return {"counters": self.counters.total}
     """
 
-    gates: ClassVar[Mapping[type[Gate], type[Gate]]] = {}
+    gates: ClassVar[Mapping[type[Gate], type[Gate]]] = frozendict()
     """The module's gates (checks on requests), each mapped to its predecessor in `node.features.GATES`.
 
     If several gates follow the same gate of the core, they run in the order of the modules, and within one
     module in the order of this mapping.
     """
-    wrappers: ClassVar[Mapping[type, type]] = {}
+    wrappers: ClassVar[Mapping[type, type]] = frozendict()
     """The module's wrappers of commands, each mapped to its predecessor in `node.features.WRAPPERS`."""
 
     def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:

@@ -9,7 +9,7 @@ Unlike a plain attribute, an extension point raises an error if a second feature
 number of features may take part, use an `Event` of `ironkv.replication` instead.
 """
 
-from enum import Enum
+_REQUIRED = sentinel("_REQUIRED")
 
 
 class SecondOwner(RuntimeError):
@@ -17,10 +17,6 @@ class SecondOwner(RuntimeError):
 
     def __init__(self, what: str) -> None:
         super().__init__(f"{what} already has an owner")
-
-
-class _NoDefault(Enum):
-    REQUIRED = "required"
 
 
 class ExtensionPoint[T]:
@@ -31,11 +27,11 @@ class ExtensionPoint[T]:
     current: T
     """What the owner has provided, or else the default. It is an attribute so that its use costs no call."""
 
-    def __init__(self, name: str, default: T | _NoDefault = _NoDefault.REQUIRED) -> None:
+    def __init__(self, name: str, default: T | _REQUIRED = _REQUIRED) -> None:
         """Declare the point. Without a default, it must be provided before the node serves."""
         self._name = name
         self.is_provided = False
-        if not isinstance(default, _NoDefault):
+        if default is not _REQUIRED:
             self.current = default
 
     def provide(self, implementation: T) -> None:

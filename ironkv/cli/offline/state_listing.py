@@ -1,7 +1,6 @@
 """The hook through which an optional module, such as shards, extends the output of `ironkv dump`."""
 
 from collections.abc import Callable, Collection, Mapping
-from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from rich.console import RenderableType
@@ -18,5 +17,5 @@ class StateListing(NamedTuple):
     """Returns readable words for a log item that the module has encoded, or `[]` for any other item."""
     own_names: Collection[bytes] = ()
     """Names of the commands that `--format resp` leaves out, because no other server could run them."""
-    tables: Mapping[str, Callable[[Any], RenderableType]] = MappingProxyType({})
+    tables: Mapping[str, Callable[[Any], RenderableType]] = frozendict()
     """For each section with a layout of its own: a function that turns the section into a table."""

@@ -147,7 +147,7 @@ def _sleep(client: Client, args: Args) -> Reply:
         amount = long_double.parse(args[2])
     except CommandError:
         amount = (0, 0)
-    if not isinstance(amount, long_double.Infinite):
+    if amount is not long_double.INFINITE:
         mantissa, exponent = amount
         clock.sleep(max(0.0, min(mantissa * 2.0**exponent, SLEEP_MAX_S)))
     return OK

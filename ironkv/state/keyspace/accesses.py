@@ -35,7 +35,7 @@ SKIPPED: Final = 0.5
 """Share of the bulks whose uses a busy node does not record."""
 CHECKED: Final = 8
 """Number of slots whose records are compared with their keys in each turn."""
-_NO_RECORDS: Final[dict[bytes, int]] = {}
+_NO_RECORDS: Final[frozendict[bytes, int]] = frozendict()
 
 
 class _Records:

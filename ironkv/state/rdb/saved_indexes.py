@@ -15,7 +15,7 @@ This outline comes from the source code of RediSearch. It was checked against th
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from ironkv.state.rdb.formats.corrupt import Corrupt
@@ -32,7 +32,7 @@ class SavedIndexes(NamedTuple):
     """The search indexes of a file."""
 
     number: int = 0
-    aliases_by_name: dict[bytes, list[bytes]] = {}  # noqa: RUF012  (never changed)
+    aliases_by_name: Mapping[bytes, list[bytes]] = frozendict()
     """Each index with its aliases. It is empty if the data does not have the known frame."""
 
 

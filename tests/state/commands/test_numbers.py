@@ -161,5 +161,5 @@ def test_long_text_near_the_middle_of_two_numbers_is_rounded_exactly(
     text = f"{Decimal(int(halfway * 10**decimals) + off)}e-{decimals}".encode()
     rounded = mantissa + (off > 0 or (off == 0 and mantissa % 2))
     parsed = long_double.parse(text)
-    assert not isinstance(parsed, long_double.Infinite)
+    assert parsed is not long_double.INFINITE
     assert parsed[0] * Fraction(2) ** parsed[1] == rounded * Fraction(2) ** exponent

@@ -16,7 +16,7 @@ from ironkv.server.server import Server
 class ArchivePart(ModulePart):
     """The commands of uploaders, and the node's own uploader."""
 
-    gates = {UploaderGate: Guard}  # NOPERM
+    gates = frozendict({UploaderGate: Guard})  # NOPERM
 
     def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
         self.archives = Archives(server, features.lineage, earlier.get(ShardsPart).shards.unjoined)

@@ -32,14 +32,14 @@ class BloomType(ValueType):
 
     name = BloomFilter.type_name
     title = "Bloom filter"
-    structures = {name: BloomFilter}
+    structures = frozendict({name: BloomFilter})
     level = BLOOM_FILTERS
     category = "bloom"
     event_class = "d"
     events = "bf.reserve bf.add bf.loadchunk"
     silent_in_redis = ("bf.reserve", "bf.add", "bf.madd", "bf.insert", "bf.loadchunk")
     is_immutable = False
-    rdb_decoders = {rdb.MODULE_ID: RdbDecoder(rdb.decode, rdb.count_objects)}
+    rdb_decoders = frozendict({rdb.MODULE_ID: RdbDecoder(rdb.decode, rdb.count_objects)})
     console = ConsoleForm(Paging.SUMMARY, read=b"BF.INFO", length=b"BF.CARD")
     length_unit = "items"
 

@@ -84,7 +84,7 @@ class JsonType(ValueType):
 
     name = JsonDocument.type_name
     title = "JSON"
-    structures = {name: JsonDocument}
+    structures = frozendict({name: JsonDocument})
     category = "json"
     event_class = "d"
     events = (
@@ -94,10 +94,12 @@ class JsonType(ValueType):
     is_immutable = True
     key_bytes = 300
     record_fields_max = 1
-    rdb_decoders = {
-        AS_TEXT: RdbDecoder(_read_text, _count_in_text),
-        AS_CBOR: RdbDecoder(_read_cbor, lambda source, size: size),
-    }
+    rdb_decoders = frozendict(
+        {
+            AS_TEXT: RdbDecoder(_read_text, _count_in_text),
+            AS_CBOR: RdbDecoder(_read_cbor, lambda source, size: size),
+        }
+    )
     console = ConsoleForm(Paging.NONE, read=b"JSON.GET", length=None, write=(b"JSON.SET", b"$"))
     length_unit = "bytes"
 

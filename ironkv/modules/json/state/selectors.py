@@ -49,7 +49,7 @@ The last two are None for the value at which the search began.
 _TOO_LARGE: Final = "ERR the regular expression in this path is too large"
 _CONTAINER_TYPES: Final = (dict, list)
 _NUMBER_TYPES: Final = (int, float)
-_MISSING: Final = object()
+_MISSING: Final = sentinel("_MISSING")
 _repetitions: Final = re.compile(r"(\)|\\E|)\{([0-9]{1,4}),?([0-9]{0,4})\}").findall
 """Finds counted repetitions. Group 1 is set behind a group, or behind a quote, whose end may hide a group."""
 _match_refused_counts: Final = re.compile(rb"invalid repetition size: \{([0-9]+),?([0-9]*)\}").match

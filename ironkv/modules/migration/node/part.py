@@ -18,10 +18,12 @@ from ironkv.server.server import Server
 class MigrationPart(ModulePart):
     """The link to the source, and the connections of its Sentinels."""
 
-    gates = {
-        FromSentinel: DividedGroup,  # answers INFO, and refuses all that changes something
-        MigrationReadGate: AllPaused,  # LOADING, MASTERDOWN
-    }
+    gates = frozendict(
+        {
+            FromSentinel: DividedGroup,  # answers INFO, and refuses all that changes something
+            MigrationReadGate: AllPaused,  # LOADING, MASTERDOWN
+        }
+    )
 
     def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
         self.relay_leases = RelayLeases(server)

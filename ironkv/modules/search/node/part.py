@@ -17,7 +17,7 @@ SHOWN_PREFIXES: Final = 3
 class SearchPart(ModulePart):
     """Indexing, cursors and settings."""
 
-    gates = {IndexBacklog: PausedForTransfer}  # waits
+    gates = frozendict({IndexBacklog: PausedForTransfer})  # waits
 
     def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
         self.indexing = Indexing(server)

@@ -23,13 +23,15 @@ from ironkv.server.server import Server
 class ShardsPart(ModulePart):
     """What every node has of shards. `Shards` builds the rest once the cluster is one."""
 
-    gates = {
-        Unjoined: AllPaused,  # CLUSTERDOWN
-        SlotGate: AllPaused,  # CROSSSLOT, MOVED; waits, then TRYAGAIN
-        GrowthGate: TransactionQueue,  # counts what shards would refuse
-    }
+    gates = frozendict(
+        {
+            Unjoined: AllPaused,  # CLUSTERDOWN
+            SlotGate: AllPaused,  # CROSSSLOT, MOVED; waits, then TRYAGAIN
+            GrowthGate: TransactionQueue,  # counts what shards would refuse
+        }
+    )
     # A change of users, functions or encoding limits goes to the first shard.
-    wrappers = {Shards: ReplicaForwarding}
+    wrappers = frozendict({Shards: ReplicaForwarding})
 
     def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
         authorizer = features.authorizer

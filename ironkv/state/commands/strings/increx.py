@@ -48,7 +48,7 @@ def _difference(total: int, before: int) -> int:
 def _parse_float(text: bytes, name: str) -> tuple[int, int]:
     """Parse a number. Only a bound can be infinite: it becomes a number beyond all others."""
     value = long_double.parse(text, f"ERR {name} is not a valid float")
-    if not isinstance(value, long_double.Infinite):
+    if value is not long_double.INFINITE:
         return value
     if name == "Increment":
         raise CommandError("ERR BYFLOAT increment cannot be Infinity")

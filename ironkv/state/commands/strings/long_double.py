@@ -18,17 +18,12 @@ from typing import Final
 from ironkv.errors import CommandError
 from ironkv.state.commands.arguments import FLOAT_TEXT_MAX
 
-type LongDouble = tuple[int, int] | Infinite
+INFINITE = sentinel("INFINITE")
+"""Positive or negative infinity. A client may send it, but no sum may be infinite."""
+
+type LongDouble = tuple[int, int] | INFINITE
 """(mantissa, exponent): mantissa * 2**exponent, with at most 64 bits of mantissa."""
 
-
-class Infinite:
-    """Positive or negative infinity. A client may send it, but no sum may be infinite."""
-
-    __slots__ = ()
-
-
-INFINITE: Final = Infinite()
 ZERO: Final = (0, 0)
 
 MANTISSA_BITS: Final = 64
@@ -161,7 +156,7 @@ def is_less(one: tuple[int, int], other: tuple[int, int]) -> bool:
 def add(one: LongDouble, other: LongDouble) -> tuple[int, int]:
     """Return the sum. Raises CommandError if it is infinite or not a number."""
     total: tuple[int, int] | None = None
-    if not isinstance(one, Infinite) and not isinstance(other, Infinite):
+    if one is not INFINITE and other is not INFINITE:
         exponent = min(one[1], other[1])
         exact = (one[0] << (one[1] - exponent)) + (other[0] << (other[1] - exponent))
         total = _rounded_sum(exact, exponent)

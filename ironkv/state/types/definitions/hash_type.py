@@ -194,7 +194,7 @@ class HashType(CollectionType):
 
     name = Hash.type_name
     title = "Hash"
-    structures = {name: Hash, EXPIRING: ExpiringHash}
+    structures = frozendict({name: Hash, EXPIRING: ExpiringHash})
     category = "hash"
     event_class = "h"
     events = "hset hdel hincrby hincrbyfloat hexpire hexpired hpersist"
@@ -202,15 +202,17 @@ class HashType(CollectionType):
     packed_encodings = (b"listpack", b"hashtable")
     add_command = b"HSET"
     record_fields_max = 1_024
-    rdb_decoders = {
-        numbers.HASH: RdbDecoder(_read_strings, elements_in_header(2)),
-        numbers.HASH_ZIPMAP: RdbDecoder(_read_zipmap),
-        numbers.HASH_ZIPLIST: RdbDecoder(_read_ziplist),
-        numbers.HASH_LISTPACK: RdbDecoder(_read_listpack, elements_in_listpack),
-        numbers.HASH_VALKEY: RdbDecoder(hash_of_valkey),
-        numbers.HASH_FIELDS: RdbDecoder(_read_table_with_deadlines),
-        numbers.HASH_FIELDS_LISTPACK: RdbDecoder(_read_listpack_with_deadlines),
-    }
+    rdb_decoders = frozendict(
+        {
+            numbers.HASH: RdbDecoder(_read_strings, elements_in_header(2)),
+            numbers.HASH_ZIPMAP: RdbDecoder(_read_zipmap),
+            numbers.HASH_ZIPLIST: RdbDecoder(_read_ziplist),
+            numbers.HASH_LISTPACK: RdbDecoder(_read_listpack, elements_in_listpack),
+            numbers.HASH_VALKEY: RdbDecoder(hash_of_valkey),
+            numbers.HASH_FIELDS: RdbDecoder(_read_table_with_deadlines),
+            numbers.HASH_FIELDS_LISTPACK: RdbDecoder(_read_listpack_with_deadlines),
+        }
+    )
     console = ConsoleForm(
         Paging.CURSOR, read=b"HSCAN", length=b"HLEN", lookup=b"HGET", cells=2, has_field_ttls=True
     )

@@ -66,17 +66,19 @@ class SetType(CollectionType):
 
     name = Set.type_name
     title = "Set"
-    structures = {name: Set}
+    structures = frozendict({name: Set})
     category = "set"
     event_class = "s"
     events = "sadd srem spop sinterstore sunionstore sdiffstore"
     packed_encodings = (INTSET, LISTPACK, HASHTABLE)
     add_command = b"SADD"
-    rdb_decoders = {
-        numbers.SET: RdbDecoder(_read_strings, elements_in_header(1)),
-        numbers.SET_INTSET: RdbDecoder(_read_intset),
-        numbers.SET_LISTPACK: RdbDecoder(_read_listpack, elements_in_listpack),
-    }
+    rdb_decoders = frozendict(
+        {
+            numbers.SET: RdbDecoder(_read_strings, elements_in_header(1)),
+            numbers.SET_INTSET: RdbDecoder(_read_intset),
+            numbers.SET_LISTPACK: RdbDecoder(_read_listpack, elements_in_listpack),
+        }
+    )
     console = ConsoleForm(Paging.CURSOR, read=b"SSCAN", length=b"SCARD", lookup=b"SISMEMBER")
 
     def arguments(self, value: Set) -> Iterable[Sequence[bytes]]:

@@ -101,7 +101,7 @@ class SortedSetType(CollectionType):
 
     name = SortedSet.type_name
     title = "Sorted set"
-    structures = {name: SortedSet}
+    structures = frozendict({name: SortedSet})
     category = "sortedset"
     event_class = "z"
     events = (
@@ -111,12 +111,14 @@ class SortedSetType(CollectionType):
     items_each = 2
     packed_encodings = (b"listpack", b"skiplist")
     add_command = b"ZADD"
-    rdb_decoders = {
-        numbers.ZSET: RdbDecoder(_read_with_texts, elements_in_header(3)),
-        numbers.ZSET_2: RdbDecoder(_read_with_doubles, elements_in_header(3)),
-        numbers.ZSET_ZIPLIST: RdbDecoder(_read_ziplist),
-        numbers.ZSET_LISTPACK: RdbDecoder(_read_listpack, elements_in_listpack),
-    }
+    rdb_decoders = frozendict(
+        {
+            numbers.ZSET: RdbDecoder(_read_with_texts, elements_in_header(3)),
+            numbers.ZSET_2: RdbDecoder(_read_with_doubles, elements_in_header(3)),
+            numbers.ZSET_ZIPLIST: RdbDecoder(_read_ziplist),
+            numbers.ZSET_LISTPACK: RdbDecoder(_read_listpack, elements_in_listpack),
+        }
+    )
     console = ConsoleForm(
         Paging.INDEXES,
         read=b"ZRANGE",
