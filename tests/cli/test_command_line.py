@@ -51,7 +51,7 @@ def test_help_imports_almost_nothing() -> None:
         "ironkv.cli", "ironkv.cli.__main__", "ironkv.cli.arguments", "ironkv.cli.parser",
         "ironkv.cli.subcommand", "ironkv.errors", "ironkv.exit_status", "ironkv.modules",
         "ironkv.hooks.module", "ironkv.hooks.registry", "ironkv.system", "ironkv.system.redaction",
-        "ironkv.system.log_output", "ironkv.version", "ironkv.cli.pages",
+        "ironkv.system.log_output", "ironkv.version", "ironkv.cli.pages", "ironkv.hooks",
     }  # fmt: skip
     assert not modules & {"asyncio", "ssl", "subprocess"}
 
