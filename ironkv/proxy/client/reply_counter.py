@@ -13,7 +13,7 @@ _BULK_STRING: Final = ord("$")
 _NULL: Final = b"$-1\r\n"
 _ONE_LINE: Final = frozenset(b"+:_")
 """First bytes of a status, an integer and a null."""
-_INCOMPLETE: Final = object()
+_INCOMPLETE: Final = sentinel("_INCOMPLETE")
 _MARK: Final = secrets.randbits(62)
 """Number that is appended to each chunk as a further reply. It is random, so that no client can forge it.
 
