@@ -1,11 +1,7 @@
 """Modules: optional features such as JSON or search, each in its own folder. The core works without them.
 
-Two files connect the modules to the core:
-
-    module     the class `Module`, in which a module declares its commands, data types and other additions
-    registry   the functions by which the core loads these declarations
-
-Every module has the same layout, and leaves out what it does not need:
+The package `hooks` connects the modules to the core. Every module has the same layout, and leaves out what it
+does not need:
 
     __init__.py   the declaration, `MODULE`
     DESIGN.md     how the module works, and why

@@ -15,5 +15,6 @@ Read the files in this order:
     loading_call   tells empty nodes that the cluster exists, while this node is still loading
     busy_signal    sends heartbeats and aborts slow requests while the event loop is blocked
     stall_watch    reports a log entry that blocks the node for a minute
-    http           serves metrics, health probes and the web console
+
+The package `web` serves the metrics, health probes and console of a node.
 """
