@@ -8,7 +8,7 @@ from typing import Final
 
 from bench.machine import ROOT
 
-PREVIOUS_COMMIT: Final = "c1819177d3743a79208282732fdfc0b345cfdf26"
+PREVIOUS_COMMIT: Final = "b6854abebe4f6005240445aeda63cd71784806dd"
 """Commit of the previous version, which `tests/upgrade/__init__.py` names."""
 
 

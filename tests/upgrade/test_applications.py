@@ -101,9 +101,9 @@ class Subscriber(Steady):
         received = self.connections[-1][channel] if self.connections else []
         return bool(received) and received[-1] >= number
 
-    def check(self, connections: int) -> None:
-        """Require this many connections, and on each of them every message once and in order."""
-        assert len(self.connections) == connections
+    def check(self) -> None:
+        """Require a single connection, and on it every message once and in order."""
+        assert len(self.connections) == 1
         for numbers in self.connections:
             for received in map(list, numbers.values()):
                 assert received == [*range(received[0], received[0] + len(received))]
@@ -146,13 +146,12 @@ class CeleryJobs(Steady):
         goal = self.sent + 2
         wait_for(lambda: self._is_answered(goal), f"the result of job {goal} in {self._answers}", 3 * TIMEOUT)
 
-    def check(self, reconnections: int) -> None:
-        """Require that no job is lost, and that only a new connection has made the worker repeat one."""
+    def check(self) -> None:
+        """Require that each job has run once, and that the worker has kept its connection."""
         finished = range(1, self.sent)
         runs = Counter(map(int, self._done.read_text().split()))
-        assert all(runs[number] for number in finished)
-        assert sum(runs[number] - 1 for number in finished) <= reconnections
-        assert self.log_path.read_text().count("Connection to broker lost") <= reconnections
+        assert all(runs[number] == 1 for number in finished)
+        assert "Connection to broker lost" not in self.log_path.read_text()
         assert self._worker.poll() is None
 
 
@@ -163,7 +162,6 @@ class Applications:
         old = ReplaceableProxy(stack, cluster, "old", previous)
         new = ReplaceableProxy(stack, cluster, "new", surroundings())
         self._replaced = ReplaceableProxy(stack, cluster, "replaced", previous)
-        self._replacements = 0
         self.proxies = [old, new, self._replaced]
         self._celery = stack.enter_context(CeleryJobs(stack, self._replaced, cluster.directory))
         self._publishers = [stack.enter_context(each) for each in map(Publisher, (old, new), CHANNELS)]
@@ -172,7 +170,6 @@ class Applications:
 
     def replace_proxy(self, version: Environment) -> None:
         self._replaced.install(version)
-        self._replacements += 1
 
     def check(self) -> None:
         """Wait until each application has made progress, and require that none has lost anything."""
@@ -182,15 +179,10 @@ class Applications:
             goal = publisher.last + 2
             for subscriber in self._subscribers:
                 wait_for(partial(subscriber.has, publisher.channel, goal), "the subscriber gets messages")
-        allowed = (0, 0, self._replacements)
-        for subscriber, writer, reconnections in zip(
-            self._subscribers, self.load.writers, allowed, strict=True
-        ):
-            subscriber.check(1 + reconnections)
-            errors = [failure.error for failure in writer.ledger.failures]
-            assert len(errors) <= reconnections, errors
-            assert all(isinstance(error, ConnectionError) for error in errors), errors
-        self._celery.check(self._replacements)
+        for subscriber in self._subscribers:
+            subscriber.check()
+        assert self.load.errors == []
+        self._celery.check()
 
 
 def test_upgrade_and_rollback_stop_no_application(tmp_path: Path) -> None:

@@ -1,19 +1,22 @@
 """Health check for nodes and proxies that are too old to work together with this version.
 
-The handshake between nodes compares only feature levels, and two versions can have the same level. This
-check compares the versions that the processes report. It makes `ironkv status` fail, and so it stops the
-loop of docs/upgrade.md.
+The handshake between nodes compares only the highest feature levels that they support. Two versions can
+support the same level, a proxy has none, and a cluster may hold a lower one. This check compares the versions
+and the held levels that the processes report. It makes `ironkv status` fail, and so it stops the loop of
+docs/upgrade.md.
 """
 
 import re
 from collections.abc import Iterator, Sequence
+from math import inf
 from typing import Final
 
 from ironkv.admin.diagnosis.findings import Finding, trouble
 from ironkv.admin.diagnosis.node_status import NodeStatus, by_value
 from ironkv.admin.diagnosis.proxy_checks import proxies_of
+from ironkv.state.tables.feature_level import OLDEST_PEER
 
-PREVIOUS_VERSION: Final = "1.0.0rc1"
+PREVIOUS_VERSION: Final = "1.0.0rc2"
 """The oldest version whose nodes and proxies work together with this one."""
 
 
@@ -22,8 +25,8 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     versions |= {
         f"the proxy {each.name}": each.version for each in proxies_of(nodes) if each.state != "silent"
     }
-    oldest = _minor_version(PREVIOUS_VERSION)
-    too_old = {name: version for name, version in versions.items() if () < _minor_version(version) < oldest}
+    oldest = _release_order(PREVIOUS_VERSION)
+    too_old = {name: version for name, version in versions.items() if () < _release_order(version) < oldest}
     if too_old:
         yield trouble(
             "versions",
@@ -31,9 +34,18 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
             f"{PREVIOUS_VERSION} first, or stop all nodes and proxies for the upgrade: "
             "docs/upgrade.md#upgrade-from-an-older-version",
         )
+    holding = [node for node in nodes if node.info.get("raft_holds_feature_level") == "1"]
+    levels = {node.id: node.number("raft_feature_level") for node in holding}
+    if too_low := {name: f"level {level}" for name, level in levels.items() if level < OLDEST_PEER}:
+        yield trouble(
+            "versions",
+            f"the feature level is held too low for this version of IronKV: {by_value(too_low)}. Finish the "
+            f"upgrade to {PREVIOUS_VERSION} first, so that the cluster has level {OLDEST_PEER}, or stop all "
+            "nodes and proxies for the upgrade: docs/upgrade.md#upgrade-from-an-older-version",
+        )
 
 
-def _minor_version(version: str) -> tuple[int, ...]:
-    """Return `(0, 10)` for `0.10.0+3f2a9c1`, or an empty tuple for an unknown version."""
-    found = re.match(r"(\d{1,9})\.(\d{1,9})\.", version)
-    return tuple(map(int, found.groups())) if found else ()
+def _release_order(version: str) -> tuple[float, ...]:
+    """Return `(1, 0, 0, 2)` for `1.0.0rc2+3f2a9c1`, `(1, 0, 0, inf)` for `1.0.0`, and `()` if unknown."""
+    found = re.match(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})(?:rc(\d{1,9}))?", version)
+    return tuple(inf if number is None else int(number) for number in found.groups()) if found else ()

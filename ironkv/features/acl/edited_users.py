@@ -8,8 +8,7 @@ members or `ironkv recover`: the cluster remembers which settings it has left be
 if they are an edit on one of the voters (`last_adopted`).
 
 A restore is adopted in the same way. Until then, each node already checks its clients against its own
-settings (`Accounts.defined`), so that a password of the backup does not work even for a moment. Below the
-level `EDITED_USERS`, only a restore is adopted, and its changes are logged as ordinary ACL commands.
+settings (`Accounts.defined`), so that a password of the backup does not work even for a moment.
 """
 
 import logging
@@ -36,15 +35,14 @@ from ironkv.state.commands.acl.user_edits import (
     are_of_restore,
     is_adopted,
     is_left_behind,
-    restore_changes_users,
     with_outvoted,
     would_open,
 )
-from ironkv.state.commands.scripting.effects import SETTINGS_USERS, as_redis_commands
+from ironkv.state.commands.scripting.effects import SETTINGS_USERS
 from ironkv.state.commands.table import Args, Command
 from ironkv.state.keyspace.observers import Cause, Observer, Replacement
 from ironkv.state.machine.items import Effects
-from ironkv.state.tables.feature_level import EDITED_USERS, OLDEST_PEER
+from ironkv.state.tables.feature_level import EDITED_USERS
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.settings_users import NO_USERS, SettingsUsers
 from ironkv.state.tables.table import Table
@@ -156,12 +154,10 @@ class EditedUsers(Feature, Observer):
         """Return whether this Raft group adopts settings. With shards, only the first one does."""
         sharding = self.keyspace.slot_ownership
         is_first = sharding is None or sharding.is_first
-        return is_first and not self.group.loading and self.keyspace.feature_level >= OLDEST_PEER
+        return is_first and not self.group.loading and self.keyspace.feature_level >= EDITED_USERS
 
     def _is_adopted(self, settings: SettingsUsers) -> bool:
         tables = self.keyspace.tables
-        if self.keyspace.feature_level < EDITED_USERS:
-            return not restore_changes_users(tables.users, tables.settings_users, settings)
         return is_adopted(tables.users, tables.settings_users, settings)
 
     def _is_left_behind(self, node: str, settings: SettingsUsers) -> bool:
@@ -243,8 +239,6 @@ class EditedUsers(Feature, Observer):
         votes = {**self._votes, me: self._accounts.of_settings}
         # A node that has joined since a restore does not know the restore's id.
         restore_id = max((vote.restore_id for vote in votes.values()), default="")
-        if self.keyspace.feature_level < EDITED_USERS:  # the state cannot tell that a vote's id is outdated
-            restore_id = self._lineage.restore_id
         nodes_of = defaultdict[SettingsUsers, set[str]](set)
         for node, vote in votes.items():
             nodes_of[replace(vote, restore_id=restore_id)].add(node)
@@ -267,8 +261,6 @@ class EditedUsers(Feature, Observer):
             old = current[name].image if name in current else None
             changes.append([name, old, users[name].plain() if name in users else None])
         effects = [[SETTINGS_USERS, with_outvoted(before, adopted, is_alone=is_alone).plain(), changes]]
-        if self.keyspace.feature_level < EDITED_USERS:
-            effects = [*as_redis_commands(effects)]
         self.server.admission.submit(self._entry, Effects(effects), need=Need.NOTHING)
         if not self._entry.pending:
             return
@@ -294,7 +286,8 @@ class EditedUsers(Feature, Observer):
         self._authorizer.forget_restore()
 
     def _follow_restore(self) -> None:
-        # Below that level, a command that returns to the backup's users would make the restore look new.
+        # A log of a lower level has the adoption of a restore as ordinary ACL commands. A later command that
+        # returns to the backup's users would make the restore look new.
         restore_id = self._lineage.restore_id
         is_unrecorded = restore_id and not self.group.loading and self.keyspace.feature_level < EDITED_USERS
         users = self.keyspace.tables.users
@@ -319,7 +312,7 @@ class EditedUsers(Feature, Observer):
         if self._accounts.is_restore_pending:
             if self._gate.is_overdue and not self.group.loading:
                 yield "users_not_adopted", "restore"
-        elif self._is_in_force() and self.keyspace.feature_level >= EDITED_USERS and tables.users:
+        elif self._is_in_force() and tables.users:
             adopted = tables.settings_users
             if adopted.users not in (None, own.users) or self._is_left_behind(self.settings.node.id, own):
                 yield "users_not_adopted", "edit"

@@ -13,7 +13,7 @@ PLANTS = (
         TESTS,
     ),
     Plant(
-        "edited users: a restore at a held level undoes later commands",
+        "edited users: a restore that was adopted at level 6 undoes later commands",
         "features/acl/edited_users.py",
         "if is_unrecorded and",
         "if False and",

@@ -8,6 +8,7 @@ from ironkv.config.settings import Settings
 from ironkv.features.acl.edited_users import PATIENCE_S
 from ironkv.state.commands.acl.user_edits import restore_id_for
 from ironkv.state.commands.scripting.effects import HANDLERS, SETTINGS_USERS, as_redis_commands
+from ironkv.state.tables import feature_level
 from ironkv.state.tables.feature_level import EDITED_USERS, OLDEST_PEER
 from ironkv.state.tables.settings_users import NO_USERS, SettingsUsers
 from ironkv.state.tables.users import User
@@ -231,13 +232,14 @@ def test_adoption_does_not_overwrite_a_command_that_came_first() -> None:
 
 @pytest.fixture
 def held(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
-    """Start clusters at the previous level, and hold that level while the list is not empty."""
+    """Let clusters write the data of a version that holds level 6, while the list is not empty."""
     is_held = [True]
     without = Cluster._settings
 
     def holding(cluster: Cluster, name: str) -> Settings:
         settings = without(cluster, name)
-        settings.cluster.hold_feature_level = bool(is_held)
+        settings.cluster.hold_feature_level = True
+        monkeypatch.setattr(feature_level, "OLDEST_PEER", EDITED_USERS - 1 if is_held else OLDEST_PEER)
         return settings
 
     monkeypatch.setattr(Cluster, "_settings", holding)
@@ -254,8 +256,7 @@ def test_upgrade_changes_no_user(make_cluster: Maker, held: list[bool]) -> None:
     restart(cluster, users=stale)
     keyspace = cluster.leader().keyspace
     before = dict(keyspace.tables.users)
-    assert keyspace.feature_level == OLDEST_PEER
-    assert b"settings users" not in keyspace.tables.to_fields(), "the previous version must load the state"
+    assert keyspace.feature_level < EDITED_USERS
     held.clear()
     restart(cluster, users=stale)
     keyspace = cluster.leader().keyspace
@@ -332,54 +333,41 @@ def test_restore_does_not_enable_default(make_cluster: Maker) -> None:
     assert valid(cluster, "default", "first") == []
 
 
-def test_restore_at_a_held_level(make_cluster: Maker, held: list[bool]) -> None:
+@pytest.mark.parametrize(("users", "password"), [(APP, "old"), (NEW_APP, "new")], ids=["equal", "other"])
+def test_restore_of_data_of_level_6(make_cluster: Maker, held: list[bool], users: str, password: str) -> None:
     cluster = started(make_cluster, users=APP)
-    stop_as_if_restored(cluster)
-    restart(cluster, users=NEW_APP)
-    assert valid(cluster, "app", "old", "new") == ["new"]
+    held.clear()
+    stop_as_if_restored(cluster, users=users)
+    restart(cluster, users=users)
+    assert valid(cluster, "app", "old", "new") == [password]
     assert ask(cluster, "ACL SETUSER app resetpass >later") == [b"OK"]
-    keyspace = cluster.leader().keyspace
-    assert keyspace.feature_level == OLDEST_PEER
-    assert b"settings users" not in keyspace.tables.to_fields(), "the previous version must load the state"
-    for _ in range(2):
-        restart(cluster, users=NEW_APP)
-        assert valid(cluster, "app", "old", "new", "later") == ["later"]
-        held.clear()
-    assert cluster.leader().keyspace.feature_level == EDITED_USERS
+    restart(cluster, users=users)
+    assert valid(cluster, "app", "old", "new", "later") == ["later"]
 
 
-@pytest.mark.parametrize("is_away", [False, True])
-def test_restore_at_a_held_level_lets_a_command_return_to_the_backups_users(
-    make_cluster: Maker, held: list[bool], is_away: bool
+def test_restore_that_was_adopted_at_level_6_is_not_adopted_again(
+    make_cluster: Maker, held: list[bool]
 ) -> None:
+    """Node3 has missed the adoption, and a later command that has returned to the users of the backup."""
     cluster = started(make_cluster, users=APP)
     ask(cluster, "ACL SETUSER app resetpass >new")
-    for node in cluster.nodes.values():
-        node.client().send("AUTH app new", "SAVE")
+    away = cluster.nodes["node3"]
+    away.client().send("AUTH app new", "SAVE")
     cluster.advance(1_000)
-    stop_as_if_restored(cluster, users=APP)
-    if is_away:
-        cluster.crash("node3")
-    cluster.elect("node1")
-    cluster.advance(2_500)
-    assert valid(cluster, "app", "old", "new") == ["old"]
-    assert ask(cluster, "ACL SETUSER app resetpass >new") == [b"OK"]
-    if is_away:
-        cluster.boot("node3")
-    cluster.advance(2_500)
-    for _ in range(3):
+    incarnation = away.group.persistence.directory.incarnation
+    restore_id = restore_id_for(away.keyspace.tables.users, "random")
+    cluster.crash("node3")
+    write_origins(cluster.path / "node3", incarnation, (), restore_id)
+    ask(cluster, "ACL SETUSER app resetpass >old", "ACL SETUSER app resetpass >new")
+    held.clear()
+    for _ in range(2):
+        cluster.crash("node1")
+        cluster.crash("node2")
+        cluster.boot("node1", "node2").elect("node1")
+        if "node3" not in cluster.nodes:
+            cluster.boot("node3")
+        cluster.advance(2_500)
         assert valid(cluster, "app", "old", "new") == ["new"]
-        restart(cluster, users=APP)
-        held.clear()
-
-
-def test_restore_at_a_held_level_that_changes_no_user(make_cluster: Maker, held: list[bool]) -> None:
-    cluster = started(make_cluster, users=APP)
-    stop_as_if_restored(cluster)
-    restart(cluster, users=APP)
-    assert ask(cluster, "ACL SETUSER app resetpass >later") == [b"OK"]
-    restart(cluster, users=APP)
-    assert valid(cluster, "app", "old", "later") == ["later"]
 
 
 def test_restored_nodes_that_disagree_refuse_changes_of_users(make_cluster: Maker) -> None:

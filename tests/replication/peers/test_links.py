@@ -119,10 +119,10 @@ def test_a_restarted_peer_is_reconnected() -> None:
             await until(lambda: not a.links.online("b"), "nothing is sent any more")
             a.say("b")
             ups = len(a.ups)
-            b.links.identity.feature_level = 7  # it was upgraded
+            b.links.identity.feature_level = 8  # it was upgraded
             await b.start()
             await until(lambda: len(a.ups) > ups, "connected again")
-            assert a.links.identity.feature_levels == {"b": 7}
+            assert a.links.identity.feature_levels == {"b": 8}
             a.say("b", 5)
             await until(lambda: b.mail, "mail comes")
             assert b.mail == [("a", Vote("a", "b", 5, 0, 0, False))], "and not what was sent meanwhile"
@@ -652,8 +652,8 @@ def test_a_node_below_the_oldest_feature_level_is_refused(caplog: pytest.LogCapt
     async def test() -> None:
         async with before_b() as a:
             reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
-            writer.write(wire.hello("c", "b", 1, feature_level=4) + _vote(9))
-            await until(lambda: "only feature level 4" in caplog.text, "the node is refused")
+            writer.write(wire.hello("c", "b", 1, feature_level=6) + _vote(9))
+            await until(lambda: "only feature level 6" in caplog.text, "the node is refused")
             await reader.read()
             writer.close()
             assert "upgrade-from-an-older-version" in caplog.text

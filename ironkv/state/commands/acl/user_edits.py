@@ -32,7 +32,7 @@ def restore_id_for(users: Mapping[bytes, User], random: str) -> str:
 def is_new_restore(users: Mapping[bytes, User], adopted: SettingsUsers, wanted: SettingsUsers) -> bool:
     """Return whether the data comes from a restore to which the settings `wanted` are yet to be applied.
 
-    Below the level `EDITED_USERS`, a cluster cannot remember that it has applied them. So a restore also
+    Below the level `EDITED_USERS`, a cluster could not remember that it had applied them. So a restore also
     counts as complete once the users differ from those of the backup, whose digest is part of the id.
     """
     return _is_unknown_restore(adopted, wanted) and are_of_restore(users, wanted.restore_id)
