@@ -43,7 +43,7 @@ def test_passwords_in_the_settings_are_compared(
 
 
 @pytest.mark.parametrize("file", [*FILES, *RAW])
-def test_fingerprints_are_those_that_an_older_node_has_for_the_same_file(make_cluster, file):  # noqa: F811
+def test_fingerprints_are_those_that_1_0_0rc2_has_for_the_same_file(make_cluster, file):  # noqa: F811
     (node,) = make_cluster(1).boot().nodes.values()
     node.group.links.identity = Identity("c", node.id, secret=file)
     node.server.settings.server.requirepass = "a"

@@ -8,7 +8,6 @@ import pytest
 
 from ironkv.admin.client.connection import maps
 from ironkv.replication.members import membership
-from ironkv.replication.peers import wire
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.support.virtual_proxy import VirtualProxy
 
@@ -92,23 +91,6 @@ def test_a_change_that_is_in_the_log_is_completed_and_reported(make_cluster):
     cluster.isolate(leader.id)
     client = leader.client().send(f"RAFT REMOVE {removed.id}")
     cluster.advance(10)
-    client.half_close()
-    assert members_after_repair(cluster) == 2
-    assert client.take() == [b"OK"]
-
-
-def test_an_older_leader_that_knows_no_withdrawal_still_reports_the_outcome(degraded, monkeypatch):
-    cluster, leader, healthy = degraded
-    on_request = leader.group.membership.on_request
-
-    def as_before(peer, request):
-        if request.arguments[0] == membership.WITHDRAW:
-            request = wire.MembershipRequest(request.number, [b"UNHEARD-OF"])
-        on_request(peer, request)
-
-    monkeypatch.setattr(leader.group.membership, "on_request", as_before)
-    client = healthy.client().send(f"RAFT REMOVE {healthy.id}")
-    cluster.advance(500)
     client.half_close()
     assert members_after_repair(cluster) == 2
     assert client.take() == [b"OK"]

@@ -221,9 +221,7 @@ class Membership:
         """End the requests that have not begun and whose clients have left, or ask the leader to."""
         for number, request in self._passed_on.items():
             if not request.is_withdrawal_sent and request.has_left():
-                # A number of its own: 1.0.0rc1 replies with an error, which is not the request's result.
-                self._number += 1
-                frame = wire.membership_request(self._number, [WITHDRAW, b"%d" % number])
+                frame = wire.membership_request(number, [WITHDRAW, b"%d" % number])
                 request.is_withdrawal_sent = self._transport.send_frame(request.leader, frame)
         abandoned = [each for each in self._requests if not each.begun and each.has_left()]
         self._requests = [each for each in self._requests if each not in abandoned]

@@ -57,8 +57,6 @@ MISSED_IF_DEAD: Final = 2
 """Such checks after which a link counts as dead once it is closed. The kernel may close it first."""
 PROBES_MISSED_MAX: Final = 10
 """Checks without an answer after which the connection for probes is replaced. The peer may just be busy."""
-BLOCKED_FIELD_LEVEL: Final = 7
-"""Feature level from which a peer accepts `BusyHeartbeat.is_blocked`. An older one closes the connection."""
 RETRY_FIRST_S: Final = 0.05
 RETRY_MAX_S: Final = 0.5
 FIRST_CONNECT_S: Final = 1.0
@@ -346,8 +344,7 @@ class Connections:
         interrupted = interrupted_sessions()  # such a link is receiving a probe, or answering one
         for link in [*self._accepted]:
             if link.probes and link.transport.get_extra_info("ssl_object") not in interrupted:
-                knows_field = self.identity.feature_levels.get(link.peer, 0) >= BLOCKED_FIELD_LEVEL
-                link.transport.write(wire.busy_heartbeat(term, is_blocked=knows_field))
+                link.transport.write(wire.busy_heartbeat(term, is_blocked=True))
 
     def online(self, peer: str) -> bool:
         """Return whether the peer can be reached."""

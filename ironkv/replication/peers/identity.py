@@ -31,8 +31,6 @@ expires in case this node met the two incarnations in the wrong order. However, 
 this node is connected to the new incarnation. Otherwise a replaced machine that boots again would keep
 displacing its replacement.
 """
-_READS_TEXT_FROM: Final = 7
-"""Feature level from which a node reads its secret as text, so that the file's encoding does not matter."""
 REJECTIONS_MAX: Final = 1_000
 REJECTIONS_S: Final = 3_600.0
 """The log gets at most `REJECTIONS_MAX` lines about rejected peers in this many seconds."""
@@ -56,10 +54,10 @@ class Identity:
         self.node_id = node_id
         self.incarnation = incarnation
         self.saved_secret = secret.strip()
-        """The secret with any byte order mark, as nodes below `_READS_TEXT_FROM` know it.
+        """The secret as its file has it, with any byte order mark.
 
-        Those nodes compare the fingerprints that this node reports with their own, so a fingerprint must be
-        derived from this form.
+        Version 1.0.0rc2 derives its fingerprints from this form and compares them with this node's. When a
+        node of that version joins during a rotation, this is also the only form of the secret that it proves.
         """
         text = as_utf8(secret).strip()
         self.secret = text if len(text) >= SECRET_MIN else self.saved_secret
@@ -85,11 +83,9 @@ class Identity:
         known = (self.secret, self.previous_secret, self.saved_secret)
         return [each for each in dict.fromkeys(known) if each] if self.secret else []
 
-    def secrets_to_prove(self, feature_level: int = OLDEST_PEER) -> list[bytes]:
-        """Return the secrets to prove to a node of this feature level. A proof has room for two."""
-        first = self.secret if feature_level >= _READS_TEXT_FROM else self.saved_secret
-        known = (first, self.previous_secret, *self.secrets)
-        return [each for each in dict.fromkeys(known) if each][:2] if self.secret else []
+    def secrets_to_prove(self) -> list[bytes]:
+        """Return the secrets to prove to another node. A proof has room for two."""
+        return self.secrets[:2]
 
     def own_hello(self) -> wire.Hello:
         """Return a hello for one new connection."""

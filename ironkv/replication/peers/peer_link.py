@@ -222,8 +222,9 @@ class PeerLink(asyncio.Protocol):
             )
         if hello.feature_level < OLDEST_PEER:
             raise wire.WireError(
-                f"it supports only feature level {hello.feature_level}, and is too old to run together with "
-                "this version: docs/upgrade.md#upgrade-from-an-older-version"
+                f"it supports only feature level {hello.feature_level}, which is too old for this version. "
+                "Upgrade one version at a time, or stop all nodes for the upgrade: "
+                "docs/upgrade.md#upgrade-from-an-older-version"
             )
         if self._is_of_shard(hello):
             self._check_shard()
@@ -303,8 +304,7 @@ class PeerLink(asyncio.Protocol):
         return bool(self.identity.secret and self.theirs and self.theirs.nonce)
 
     def _prove(self) -> None:
-        assert self.theirs is not None
-        known = self.identity.secrets_to_prove(self.theirs.feature_level)
+        known = self.identity.secrets_to_prove()
         self.transport.write(wire.proof(proof(known, **self._sides(self.dialled))))
 
     def _proven(self, digest: bytes) -> None:

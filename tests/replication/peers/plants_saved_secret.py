@@ -5,14 +5,7 @@ from tests.mutation.plant import Plant
 TESTS = ("tests/replication/peers/test_saved_secret.py",)
 PLANTS = (
     Plant(
-        "saved secret: an older node gets no proof of the file's bytes",
-        "replication/peers/identity.py",
-        "self.secret if feature_level >= _READS_TEXT_FROM else self.saved_secret",
-        "self.secret",
-        TESTS,
-    ),
-    Plant(
-        "saved secret: the proof of an older node is rejected",
+        "saved secret: the proof of a joining node of 1.0.0rc2 is rejected",
         "replication/peers/identity.py",
         "(self.secret, self.previous_secret, self.saved_secret)",
         "(self.secret, self.previous_secret)",

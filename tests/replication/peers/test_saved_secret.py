@@ -1,4 +1,4 @@
-"""The encoding of the cluster secret's file does not matter, and no older node is locked out."""
+"""The encoding of the cluster secret's file does not matter."""
 
 import itertools
 
@@ -6,7 +6,6 @@ import pytest
 
 from ironkv.replication.peers.identity import Identity
 from ironkv.replication.peers.secret import is_join_proof, join_proof
-from ironkv.state.tables.feature_level import LEVEL
 from tests.support.secret_files import FILES, OLD, RAW, TEXT
 
 
@@ -22,15 +21,15 @@ def test_nodes_agree_whatever_the_encoding(previous):
             for file, old in zip(files, previous, strict=True)
         )
         assert one.secret == TEXT.encode()
-        assert accepts(other.secrets, one.secrets_to_prove(LEVEL))
+        assert accepts(other.secrets, one.secrets_to_prove())
 
 
 @pytest.mark.parametrize("file", [*FILES, *RAW])
 @pytest.mark.parametrize("previous", [b"", OLD])
-def test_a_node_that_takes_the_bytes_of_the_file_connects(file, previous):
+def test_a_proof_of_the_bytes_of_the_file_is_accepted(file, previous):
+    """A node of 1.0.0rc2 sends that proof when it joins."""
     node = Identity("c", "n", secret=file, previous_secret=previous)
     assert len(node.secret) >= 16
     for known in filter(None, (file.strip(), previous)):
-        assert accepts([known], node.secrets_to_prove(6))
         assert accepts(node.secrets, [known])
     assert not accepts(node.secrets, [b"another secret of some length"])
