@@ -27,5 +27,5 @@ See `modules.shards.node.stopped_links`.
 END_OF_REQUESTS: Final = b"*1\r\n$4\r\nQUIT\r\n"
 """From a proxy, behind a command that has begun to block: the node acts as if it had read EOF.
 
-This replaces a half-close, which is impossible with TLS. Version 1.0.0rc1 runs it as QUIT after the command.
+This replaces a half-close, which is impossible with TLS.
 """

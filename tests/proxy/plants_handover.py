@@ -18,22 +18,15 @@ PLANTS = (
     Plant(
         "passed clients: a pop without a session is interrupted",
         BACKEND,
-        "(bool(self._group.session) and self._can_end_requests)",
-        "self._can_end_requests",
+        "self._group is None or bool(self._group.session)",
+        "True",
         TESTS,
     ),
     Plant(
         "passed clients: the link of a blocked pop is dropped with its reply",
         BACKEND,
-        "if self.in_flight and self.may_have_written and self._can_end_requests:",
+        "if self.in_flight and self.may_have_written and self.link is not None:",
         "if False:",
-        POPS,
-    ),
-    Plant(
-        "passed clients: a pop is interrupted although the node cannot withdraw it",
-        BACKEND,
-        "(bool(self._group.session) and self._can_end_requests)",
-        "bool(self._group.session)",
         POPS,
     ),
     Plant(

@@ -138,7 +138,7 @@ def test_a_successor_that_serves_no_client(
     asks_for: bytes,
     reason: str,
 ) -> None:
-    """It is of version 1.0.0rc1, reads another format, or dies with the client in its socket."""
+    """It is a relay, reads another format, or dies with the client in its socket."""
     old = proxies.replace()
     wait_for(proxies.listed, "the proxy runs", pause=0.2)
     with proxies.connect() as client:

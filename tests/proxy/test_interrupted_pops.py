@@ -2,8 +2,6 @@
 
 import pytest
 
-from ironkv.proxy.cluster import leader_tracker
-from ironkv.server import connection
 from tests.support.proxy_replacement import Replacement, replace
 from tests.support.sockets import End
 from tests.support.virtual_cluster import Cluster, Maker
@@ -109,23 +107,3 @@ def test_a_dead_link_does_not_keep_the_client(proxy: VirtualProxy, app: Applicat
     proxy.ends_to("node2")[-1].forget(proxy.now)
     replace(proxy).client().ask("RPUSH jobs a")
     assert app.take() == [[b"jobs", b"a"]]
-
-
-@pytest.mark.parametrize("cluster", ["TLS"], indirect=True)
-def test_with_a_node_of_the_previous_version_a_pop_is_not_cut_off(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    parse = leader_tracker._parse
-    monkeypatch.setattr(
-        leader_tracker, "_parse", lambda wire: (it := parse(wire)) and it._replace(origins=None)
-    )
-    monkeypatch.setattr(connection, "END_OF_REQUESTS", b"")
-    proxy = VirtualProxy(cluster)
-    replacement = Replacement(proxy)
-    worker = proxy.client().send("BLPOP jobs 0")
-    link = proxy.ends_to("node2")[-1]
-    replacement.step()
-    assert link.is_open
-    cluster.leader().client().ask(b"RPUSH jobs " + JOB)
-    replacement.finish()
-    assert worker.ask("PING") == [[b"jobs", JOB], b"PONG"]

@@ -93,7 +93,7 @@ def test_a_shard_of_another_cluster_gives_a_new_proxy_no_map(cluster: Cluster) -
     handlers = cluster.nodes["node1"].server.loop.handlers
     answer = handlers["IRONKV|LEADER"]
     of_shards = [7, b"shard2", b"map", 0]
-    handlers["IRONKV|LEADER"] = lambda *args: [*answer(*args)[:5], b"1", [], of_shards, [0, 0, 0], 0]
+    handlers["IRONKV|LEADER"] = lambda *args: [*answer(*args)[:5], b"1", [], of_shards, [0, 0, 0], 0, [b"1"]]
     with mock.patch.object(MappedShards, "_on_report") as on_report:
         tracker = VirtualProxy(cluster, nodes=OF_COMMAND_LINE).proxy.shards.first.tracker
         cluster.advance(1_000)
@@ -195,5 +195,6 @@ def test_a_node_that_does_not_know_its_cluster_yet_names_the_members(cluster: Cl
     handlers = cluster.nodes["node1"].server.loop.handlers
     answer = handlers["IRONKV|LEADER"]
     no_map = [0, b"", b"", 1]
-    handlers["IRONKV|LEADER"] = lambda *args: [0, b"", *answer(*args)[2:5], b"0", [], no_map, [0, 0, 0], 0]  # type: ignore[index]
+    without_id = [b"0", [], no_map, [0, 0, 0], 0, [b"0"]]
+    handlers["IRONKV|LEADER"] = lambda *args: [0, b"", *answer(*args)[2:5], *without_id]  # type: ignore[index]
     assert VirtualProxy(cluster).client().ask("INCR n") == [1]

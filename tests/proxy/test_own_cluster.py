@@ -49,14 +49,20 @@ def test_a_restore_is_followed_after_an_empty_cluster_was_refused(served):
     assert is_served(served)
 
 
-def test_nodes_of_the_previous_version_may_replace_the_current_ones_and_back(served):
+def test_nodes_that_are_too_old_get_no_write_until_they_are_upgraded(served):
     handlers = [node.server.loop.handlers for node in served.cluster.nodes.values()]
     answers = [each["IRONKV|LEADER"] for each in handlers]
-    for length in (10, None):
-        for each, answer in zip(handlers, answers, strict=True):
-            each["IRONKV|LEADER"] = lambda *args, answer=answer, length=length: answer(*args)[:length]
-        served.cluster.advance(500).leader().client().ask("DEL n")
-        assert is_served(served)
+    for each, answer in zip(handlers, answers, strict=True):
+        each["IRONKV|LEADER"] = lambda *args, answer=answer: answer(*args)[:10]
+    served.cluster.advance(500)
+    app = served.client().send("INCR n")
+    served.cluster.advance(1_000)
+    assert app.take() == []
+    assert "too old a version" in served.proxy.shards.first.tracker.problems()
+    for each, answer in zip(handlers, answers, strict=True):
+        each["IRONKV|LEADER"] = answer
+    served.cluster.advance(1_000)
+    assert app.take() == [2]
 
 
 @pytest.mark.system

@@ -261,13 +261,9 @@ class NodeLink(asyncio.Protocol):
             if self.is_ended:
                 self._transport.write_eof()
 
-    @property
-    def can_half_close(self) -> bool:
-        return self._transport is not None and self._transport.can_write_eof()
-
     def end_requests(self) -> bool:
         """Half-close the connection. Return False if that is impossible, as it is with TLS."""
-        if self._transport is None or not self.can_half_close:
+        if self._transport is None or not self._transport.can_write_eof():
             return False
         if not self.is_ended:
             self.is_ended = True

@@ -13,7 +13,7 @@ handover has four steps:
 
 The kernel takes a client's message whole or not at all, and the old proxy forgets the client in the same turn
 of its event loop. So no client is ever served by both. If the new proxy dies, the kernel closes the sockets
-in the unread messages. Version 1.0.0rc1 closes the handover connection after READY, on either side.
+in the unread messages.
 
 If the new proxy exits before READY, the old one is not affected. Anybody can connect to an abstract socket,
 or take its name first, so each side checks that the other runs as the same user.
@@ -161,7 +161,7 @@ async def pass_clients(
         return True
 
     handover = Handover(proxy, send)
-    refusal = "the new proxy does not take clients: it is of version 1.0.0rc1, or is a relay"
+    refusal = "the new proxy does not take clients: it is a relay, or has exited"
     while not handover.is_over:
         try:
             asked = connection.recv(4096)
