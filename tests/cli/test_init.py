@@ -276,15 +276,15 @@ def test_a_size_without_a_unit_gets_a_warning(capsys: pytest.CaptureFixture[str]
     assert "maxmemory" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(("level", "is_installed"), [(6, False), (7, True)])
-def test_the_printed_steps_install_nothing_before_an_upgrade_is_finished(level, is_installed, capsys):
+@pytest.mark.parametrize(("status", "is_installed"), [(1, False), (0, True)])
+def test_the_printed_steps_install_nothing_while_the_status_is_an_error(status, is_installed, capsys):
     run(*NODES)
     capsys.readouterr()
     assert run("--remove=node2") == 0
     steps = re.search(r"^  healthy.*?^  roll$", capsys.readouterr().out, re.MULTILINE | re.DOTALL)[0]
-    stand_ins = f"""ironkv() {{ echo '"feature_level": {level},'; }}; ssh() {{ echo installed; }}\n"""
+    stand_ins = f"ironkv() {{ return {status}; }}; ssh() {{ echo installed; }}\n"
     printed = subprocess.run(["bash", "-c", stand_ins + steps], capture_output=True, text=True, check=False)
-    assert ("installed" in printed.stdout, "Finish the upgrade" not in printed.stdout) == (is_installed,) * 2
+    assert ("installed" in printed.stdout) == is_installed
 
 
 def test_archive_credentials(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:

@@ -170,7 +170,7 @@ def run(options: argparse.Namespace) -> int:
         for service in outdated:
             advice = "Do a rolling restart: docs/upgrade.md#rolling-restart-and-upgrade"
             if service == PROXY:
-                advice = f"Run `systemctl reload {PROXY}`, or `restart` if it runs version 1.0.0rc1"
+                advice = f"Run `systemctl reload {PROXY}`"
             print(with_full_paths(f"{machine}: {service} still runs with its old settings. {advice}"))
     if options.json:
         written = [str(file.path) for file in files]

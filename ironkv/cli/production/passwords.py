@@ -35,14 +35,12 @@ ON_A_MACHINE: Final = (*IN_SETTINGS, ADMIN)
 GUIDE: Final = "docs/security.md#change-a-password-in-the-production-setup"
 # `ironkv status` exits with 75 if all is well except that a process needs a restart. The login between the
 # two rounds proves that the cluster has the new password of admin, before the old one is deleted.
-# A cluster at the feature level 6 would only take note of the new passwords, and never accept them.
 _STEPS: Final = """
 The bundles have both the old and the new value of {names}.
 Install them and restart the nodes one at a time, so that the cluster accepts both:
 
   healthy() {{ ironkv status || [ $? = 75 ]; }}
-  upgraded() {{ ! ironkv status --json | grep -q '"feature_level": 6,' || ! echo Finish the upgrade first.; }}
-  roll() {{ . {folder}/tools.env && healthy && upgraded && for node in {hosts}; do
+  roll() {{ . {folder}/tools.env && healthy && for node in {hosts}; do
     {install} && ssh "root@$node" systemctl restart "ironkv@$node" || return
     until healthy; do sleep 1; done
   done; }}
