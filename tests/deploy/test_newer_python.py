@@ -1,4 +1,4 @@
-"""An installation of the previous version on an old Python is upgraded and rolled back as upgrade.md says.
+"""An installation of the previous version on Python 3.14 is upgraded and rolled back as upgrade.md says.
 
 The machines have a real systemd, and both versions are installed from their wheels. An application writes
 through a proxy all the time.
@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from ironkv import __version__
+from ironkv.state.tables.feature_level import LEVEL
 from ironkv.testing import wait_for
 from tests.guides.installation import (
     ADMIN,
@@ -24,7 +25,7 @@ from tests.guides.installation import (
     build_wheel,
     require_python_for_services,
 )
-from tests.guides.machines import PYTHON, Machines, machines
+from tests.guides.machines import OLD_PYTHON, PYTHON, Machines, machines
 from tests.guides.sections import blocks_of, command_of, filled, shell
 from tests.programs import ANY_REDIS
 from tests.support.checkouts import committed_copy
@@ -32,7 +33,6 @@ from tests.upgrade import PREVIOUS_COMMIT, PREVIOUS_VERSION
 
 pytestmark = [pytest.mark.system, pytest.mark.nightly, pytest.mark.timeout(1800)]
 
-OLD_PYTHON = Path("/usr/bin/python3")
 SECTION = "upgrade.md", "Change to a newer Python"
 TOOLS = f". /root/{FOLDER}/tools.env"
 SERVERS = (*NODES, APP)
@@ -41,9 +41,11 @@ SERVERS = (*NODES, APP)
 @pytest.fixture
 def network() -> Iterator[Machines]:
     require_python_for_services()
-    is_old = "import ensurepip, sys; assert (3, 11) <= sys.version_info < (3, 14)"
+    is_old = "import ensurepip, sys; assert (3, 14, 5) <= sys.version_info < (3, 15)"
     if not OLD_PYTHON.exists() or subprocess.call([OLD_PYTHON, "-c", is_old]):
-        pytest.skip(f"NOT TESTED: {OLD_PYTHON} is not Python 3.11 to 3.13 with the venv module")
+        pytest.skip(f"NOT TESTED: {OLD_PYTHON} is not Python 3.14.5 or a later 3.14 with the venv module")
+    if OLD_PYTHON.is_relative_to("/home") or OLD_PYTHON.is_relative_to("/root"):
+        pytest.skip(f"NOT TESTED: the units may not run {OLD_PYTHON}, which is in a home directory")
     if subprocess.call(["git", "-C", ROOT, "cat-file", "-e", PREVIOUS_COMMIT]):
         pytest.skip(f"this tree lacks the commit {PREVIOUS_COMMIT} (git fetch --unshallow)")
     with (
@@ -68,6 +70,7 @@ def start_previous_version(network: Machines) -> Application:
     for name in SERVERS:
         network.run(name, f"cp -a {dist}/installed /opt/ironkv")
     install_bundles(network)
+    network.run(ADMIN, f"ironkv members found --dir {FOLDER}")
     network.run(ADMIN, f"{TOOLS}\nuntil ironkv status; do sleep 1; done")
     application = Application(network)
     password = network.run(ADMIN, f"cat {FOLDER}/app.secret").strip()
@@ -92,7 +95,7 @@ def check_nodes(network: Machines, application: Application, upgraded: set[str])
     for node in NODES:
         version, python = (__version__, PYTHON) if node in upgraded else (PREVIOUS_VERSION, OLD_PYTHON)
         assert f"ironkv_version:{version}" in network.run(ADMIN, f"{TOOLS}\nredis-cli -h {node} INFO")
-        assert program_of(network, node, f"ironkv@{node}") == python.resolve()
+        assert program_of(network, node, f"ironkv@{node}") == python
     application.wait_for_orders()
     orders = application.orders()
     stored = network.run(ADMIN, f"{TOOLS}\nredis-cli -e LRANGE orders 0 {len(orders) - 1}")
@@ -127,7 +130,7 @@ def test_upgrade_and_rollback_change_the_python(network: Machines) -> None:
     for leader in ("node1", "node2"):  # each version leads the other
         run(f"redis-cli -e -h {leader} ROLE | grep -q master || ironkv members transfer {leader}")
         check_nodes(network, application, {"node1"})
-    assert program_of(network, "node1", "ironkv-proxy") == OLD_PYTHON.resolve()
+    assert program_of(network, "node1", "ironkv-proxy") == OLD_PYTHON
     loaded = "grep -o '/opt/ironkv-old/.*' /proc/$(systemctl show -p MainPID --value ironkv-proxy)/maps"
     for file in {*network.run("node1", loaded).split()}:  # the old proxy still finds its packages
         network.run("node1", f"test -f {file.replace('ironkv-old', 'ironkv')}")
@@ -140,13 +143,12 @@ def test_upgrade_and_rollback_change_the_python(network: Machines) -> None:
     run(upgrade)
     run(f"node={APP}\n{link} ironkv init --dir /root/{FOLDER}")
     install_bundles(network)
-    application.stop()  # the restart of an old proxy closes its clients
     for name in SERVERS:
-        network.run(name, "systemctl restart ironkv-proxy")
+        network.run(name, "systemctl reload ironkv-proxy")
         assert program_of(network, name, "ironkv-proxy") == PYTHON
-    application.start()
+    check_nodes(network, application, {*NODES})
     run(*blocks_of("upgrade.md", "Finish the upgrade"))
-    wait_for(lambda: "raft_feature_level:7" in run("redis-cli INFO raft"), "the level rises", pause=0.5)
+    wait_for(lambda: f"raft_feature_level:{LEVEL}" in run("redis-cli INFO raft"), "the level", pause=0.5)
     for name in SERVERS:
         network.run(name, command_of(*SECTION, "find"))
         network.run(name, "/opt/ironkv/bin/python -c 'import obstore, pyrage'")

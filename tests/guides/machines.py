@@ -14,6 +14,7 @@ All machines run below one PID namespace, so the kernel kills all their processe
 
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -29,6 +30,8 @@ PATH = "/usr/local/bin:/usr/bin:/usr/sbin"
 
 PYTHON = Path(sys.executable).resolve()
 """The Python of the tests, outside their virtual environment. The distribution's may be too old."""
+OLD_PYTHON = Path(shutil.which("python3.14") or "/usr/bin/python3.14").resolve()
+"""The oldest Python of the previous version. It may not exist."""
 
 SSH = """\
 #!/bin/sh
@@ -145,7 +148,7 @@ class Machines:
         if is_booted:
             self.booted.add(name)
         # A virtual environment may reach its Python through a link, which `sys.base_prefix` keeps.
-        pythons = {PYTHON.parents[1], Path(sys.base_prefix), Path(sys.prefix)}
+        pythons = {PYTHON.parents[1], OLD_PYTHON.parents[1], Path(sys.base_prefix), Path(sys.prefix)}
         programs = {*pythons, Path(__file__).resolve().parents[2]}
         script = (NETWORK + (BOOTED if is_booted else PLAIN)).format(
             folder=self._folder,
