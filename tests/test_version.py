@@ -81,3 +81,4 @@ def test_a_hold_keeps_the_level_of_the_previous_version() -> None:
 
 def test_the_doctor_accepts_the_version_that_the_upgrades_are_tested_with() -> None:
     assert version_checks.PREVIOUS_VERSION == PREVIOUS_VERSION
+    assert version_checks.PREVIOUS_LEVEL == PREVIOUS_LEVEL

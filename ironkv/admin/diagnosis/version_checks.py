@@ -14,10 +14,11 @@ from typing import Final
 from ironkv.admin.diagnosis.findings import Finding, trouble
 from ironkv.admin.diagnosis.node_status import NodeStatus, by_value
 from ironkv.admin.diagnosis.proxy_checks import proxies_of
-from ironkv.state.tables.feature_level import OLDEST_PEER
 
 PREVIOUS_VERSION: Final = "1.0.0rc2"
 """The oldest version whose nodes and proxies work together with this one."""
+PREVIOUS_LEVEL: Final = 7
+"""Highest feature level of that version. A cluster must have reached it before a rolling upgrade."""
 
 
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -36,12 +37,12 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         )
     holding = [node for node in nodes if node.info.get("raft_holds_feature_level") == "1"]
     levels = {node.id: node.number("raft_feature_level") for node in holding}
-    if too_low := {name: f"level {level}" for name, level in levels.items() if level < OLDEST_PEER}:
+    if too_low := {name: f"level {level}" for name, level in levels.items() if level < PREVIOUS_LEVEL}:
         yield trouble(
             "versions",
             f"the feature level is held too low for this version of IronKV: {by_value(too_low)}. Finish the "
-            f"upgrade to {PREVIOUS_VERSION} first, so that the cluster has level {OLDEST_PEER}, or stop all "
-            "nodes and proxies for the upgrade: docs/upgrade.md#upgrade-from-an-older-version",
+            f"upgrade to {PREVIOUS_VERSION} first, so that the cluster has level {PREVIOUS_LEVEL}, or stop "
+            "all nodes and proxies for the upgrade: docs/upgrade.md#upgrade-from-an-older-version",
         )
 
 
