@@ -60,6 +60,8 @@ def version_of(commit: str, parent: Path) -> Version:
 def test_cluster_opens_after_the_advice(level: int, tmp_path: Path) -> None:
     """The nodes are killed, so those of level 1 also leave a journal in an older format."""
     old = version_of(COMMITS[level], tmp_path)
+    # Version 0.1.0 needs this constant of Linux to write its data, and conda-forge's Python does not have it.
+    (tmp_path / COMMITS[level] / "sitecustomize.py").write_text("import os\nos.RWF_DSYNC = 2\n")
     with Cluster(parent=tmp_path, settings=SETTINGS, environment=old.environment) as cluster:
 
         def has_level(wanted: int) -> bool:
