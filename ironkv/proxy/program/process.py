@@ -32,6 +32,9 @@ from ironkv.system.internal_errors import reporting_uncaught_errors, start_task
 from ironkv.system.open_files import CLIENT_PORT_LEAVES
 from ironkv.system.resolver import Resolver
 
+# Lazy, because aiohttp needs much memory.
+lazy from ironkv.proxy.program.http import http_port
+
 log = logging.getLogger(__name__)
 
 CONNECT_S: Final = 5.0
@@ -371,8 +374,6 @@ class _ProxyProcess:
 
     async def _begin_accepting(self, opened: _OpenedPorts) -> None:
         if opened.http:
-            from ironkv.proxy.program.http import http_port  # late, because aiohttp needs much memory
-
             port = http_port(self._proxy, self._frontend, opened.http)
             self._stop_http = await self._stack.enter_async_context(port)
         for sock in opened.plain:
