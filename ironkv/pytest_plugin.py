@@ -11,18 +11,20 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+# The annotations that use these names are strings, because pytest before 8.4.2 evaluates annotations.
+# ruff: noqa: UP037
 if TYPE_CHECKING:
     from ironkv.testing import Cluster, Sections, Server
 
 
 @pytest.fixture(scope="session")
-def ironkv_settings() -> Sections:
+def ironkv_settings() -> "Sections":
     """Return the settings of `ironkv_server` and `ironkv_cluster`: none, unless this is overridden."""
     return {}
 
 
 @pytest.fixture(scope="session")
-def ironkv_server(ironkv_settings: Sections) -> Iterator[Server]:
+def ironkv_server(ironkv_settings: "Sections") -> "Iterator[Server]":
     """Run one IronKV server for all tests; with xdist, one per worker. It keeps data between tests."""
     from ironkv.testing import Server
 
@@ -31,7 +33,7 @@ def ironkv_server(ironkv_settings: Sections) -> Iterator[Server]:
 
 
 @pytest.fixture
-def ironkv_url(ironkv_server: Server) -> str:
+def ironkv_url(ironkv_server: "Server") -> str:
     """Return the URL of `ironkv_server`, emptied for this test: `redis://127.0.0.1:PORT`."""
     ironkv_server.resume()  # an earlier test may have paused or killed it
     ironkv_server.start()
@@ -40,7 +42,7 @@ def ironkv_url(ironkv_server: Server) -> str:
 
 
 @pytest.fixture
-def ironkv_cluster(ironkv_settings: Sections) -> Iterator[Cluster]:
+def ironkv_cluster(ironkv_settings: "Sections") -> "Iterator[Cluster]":
     """Run a new IronKV cluster of three nodes for this test."""
     from ironkv.testing import Cluster
 

@@ -1,6 +1,7 @@
 """ironkv.testing and the pytest plugin, as their users see them."""
 
 import importlib.metadata
+import inspect
 import os
 import re
 import shutil
@@ -14,6 +15,7 @@ from typing import Any
 import pytest
 import redis
 
+from ironkv import pytest_plugin
 from ironkv.admin.local.processes import Process
 from ironkv.testing import Cluster, Server, wait_for
 from tests.guides.sections import SHARDS, sections_of
@@ -142,6 +144,14 @@ def test_nothing_outlives_the_test_run(tmp_path: Path, end: str) -> None:
 
 
 @pytest.mark.system
+def test_the_annotations_of_the_fixtures_need_no_import() -> None:
+    """Versions of pytest before 8.4.2 evaluate them in every run, even of an unrelated project."""
+    fixtures = [each for name, each in vars(pytest_plugin).items() if name.startswith("ironkv_")]
+    assert len(fixtures) == 4
+    for fixture in fixtures:
+        assert inspect.signature(inspect.unwrap(fixture)).return_annotation
+
+
 def test_the_plugin_is_registered_and_imports_nothing_else() -> None:
     assert importlib.metadata.entry_points(group="pytest11")["ironkv"].value == "ironkv.pytest_plugin"
     code = (
