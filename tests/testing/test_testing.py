@@ -143,7 +143,6 @@ def test_nothing_outlives_the_test_run(tmp_path: Path, end: str) -> None:
         wait_for(lambda: not any(tmp_path.iterdir()), "the directory is deleted")
 
 
-@pytest.mark.system
 def test_the_annotations_of_the_fixtures_need_no_import() -> None:
     """Versions of pytest before 8.4.2 evaluate them in every run, even of an unrelated project."""
     fixtures = [each for name, each in vars(pytest_plugin).items() if name.startswith("ironkv_")]
@@ -152,6 +151,7 @@ def test_the_annotations_of_the_fixtures_need_no_import() -> None:
         assert inspect.signature(inspect.unwrap(fixture)).return_annotation
 
 
+@pytest.mark.system
 def test_the_plugin_is_registered_and_imports_nothing_else() -> None:
     assert importlib.metadata.entry_points(group="pytest11")["ironkv"].value == "ironkv.pytest_plugin"
     code = (
