@@ -41,3 +41,17 @@ def test_a_child_may_print_at_its_start(
     fill(builder)
     run_first_in_children("import os; os.write(1, b'hello'); os.write(2, b'warning')", monkeypatch, tmp_path)
     assert main(["skip", str(builder.stop())]) == 0
+
+
+def test_a_child_ignores_ctrl_c_if_its_parent_does(
+    builder: Builder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A shell script ignores SIGINT for `ironkv skip DIR &`. The child's death would blame an entry."""
+    fill(builder)
+    code = """
+import signal, sys
+signal.signal(signal.SIGINT, signal.SIG_IGN)
+sys.addaudithook(lambda event, _: event == "mmap.__new__" and signal.raise_signal(signal.SIGINT))
+"""
+    run_first_in_children(code, monkeypatch, tmp_path)
+    assert main(["skip", str(builder.stop())]) == 0

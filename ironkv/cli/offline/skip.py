@@ -267,7 +267,10 @@ def _replay_in_child(directory: Path, timeout_s: float, quiet: bool, examined: i
 
 def _run_child(directory: Path, examined: int, shared_fd: int, sender_fd: int) -> NoReturn:
     """Run the child process that `_replay_in_child` has started."""
-    signal.signal(signal.SIGINT, signal.SIG_DFL)  # Ctrl-C prints no traceback
+    # Neither Ctrl-C nor the parent's end prints a traceback. A SIGINT that the parent ignores stays ignored.
+    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     applying = _Position.from_buffer(mmap.mmap(shared_fd, 0))
     _replay(directory, examined, applying, Connection(sender_fd, readable=False))
     os._exit(0)  # or Python would free the state key by key
