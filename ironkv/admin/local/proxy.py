@@ -60,7 +60,8 @@ def proxy_command_line(port: int, node: Node) -> list[str]:
     The caller must append the options that name the nodes. If `node` accepts only TLS, so does the proxy. The
     proxy then uses that node's certificate files, and must be started in that node's directory.
     """
-    words = [sys.executable, "-m", "ironkv.cli", "proxy", "--bind", HOST, "--port", str(port)]
+    # Without -P, a cluster in the checkout of another version would get the proxy of that version.
+    words = [sys.executable, "-P", "-m", "ironkv.cli", "proxy", "--bind", HOST, "--port", str(port)]
     tls = node.settings.tls
     if tls is None:
         return words

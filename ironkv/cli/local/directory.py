@@ -190,7 +190,7 @@ class ClusterDirectory:
             why = f"there is no cluster in {self.path}: `{self.command('start')}` creates one"
             raise Refused(why, exit_status.NO_INPUT)
         installed = Path(sys.executable).with_name("ironkv-server")
-        command = (str(installed),) if exists(installed) else (sys.executable, "-m", "ironkv")
+        command = (str(installed),) if exists(installed) else (sys.executable, "-P", "-m", "ironkv")
         cluster = NodeSet([Node(_settings(file), self.path, command=command) for file in files])
         share_secret(cluster, make=False)
         self.share_mode(cluster)
