@@ -4,4 +4,4 @@ The marker PYTEST_DONT_REWRITE in this docstring tells pytest not to rewrite thi
 Without the marker, pytest warns whenever the package was imported before pytest loaded IronKV's plugin.
 """
 
-__version__ = "1.0.0rc2"
+__version__ = "1.0.0rc3"

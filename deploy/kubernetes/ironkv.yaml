@@ -14,7 +14,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 1.0.0-rc.2
+    app.kubernetes.io/version: 1.0.0-rc.3
   # Helm keeps the backups when it deletes the release.
 spec:
   accessModes: [ReadWriteOnce]
@@ -28,7 +28,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 1.0.0-rc.2
+    app.kubernetes.io/version: 1.0.0-rc.3
 spec:
   schedule: "17 3 * * *"
   concurrencyPolicy: Forbid
@@ -54,7 +54,7 @@ spec:
               type: RuntimeDefault
           containers:
             - name: backup
-              image: registry.example/ironkv:1.0.0-rc.2
+              image: registry.example/ironkv:1.0.0-rc.3
               imagePullPolicy: IfNotPresent
               env:
                 - name: IRONKV_PASSWORD
@@ -93,12 +93,12 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # The pod of a job cannot change, so another pod needs another name.
-  name: ironkv-first-backup-c78af4
+  name: ironkv-first-backup-189996
   namespace: ironkv
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 1.0.0-rc.2
+    app.kubernetes.io/version: 1.0.0-rc.3
     ironkv/job: first-backup
 spec:
   template:
@@ -120,7 +120,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: backup
-          image: registry.example/ironkv:1.0.0-rc.2
+          image: registry.example/ironkv:1.0.0-rc.3
           imagePullPolicy: IfNotPresent
           env:
             - name: IRONKV_PASSWORD
@@ -163,7 +163,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 1.0.0-rc.2
+    app.kubernetes.io/version: 1.0.0-rc.3
 data:
   ironkv-0.toml: |
     # The place of pod ironkv-0 in the cluster. The other settings are arguments in the StatefulSet.
@@ -246,7 +246,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 1.0.0-rc.2
+    app.kubernetes.io/version: 1.0.0-rc.3
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -256,7 +256,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 1.0.0-rc.2
+    app.kubernetes.io/version: 1.0.0-rc.3
 rules:
   - apiGroups: [""]
     resources: [configmaps]
@@ -272,7 +272,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 1.0.0-rc.2
+    app.kubernetes.io/version: 1.0.0-rc.3
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: ironkv-found}
 subjects: [{kind: ServiceAccount, name: ironkv-found, namespace: ironkv}]
 ---
@@ -280,12 +280,12 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # The pod of a job cannot change, so another pod needs another name.
-  name: ironkv-found-1b8f1d
+  name: ironkv-found-88cd24
   namespace: ironkv
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 1.0.0-rc.2
+    app.kubernetes.io/version: 1.0.0-rc.3
     ironkv/job: found
 spec:
   backoffLimit: 10
@@ -340,7 +340,7 @@ spec:
             secretKeyRef:
               key: password
               name: ironkv
-        image: registry.example/ironkv:1.0.0-rc.2
+        image: registry.example/ironkv:1.0.0-rc.3
         imagePullPolicy: IfNotPresent
         name: script
         resources:
@@ -373,7 +373,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 1.0.0-rc.2
+    app.kubernetes.io/version: 1.0.0-rc.3
 spec:
   podSelector:
     matchLabels:
@@ -398,7 +398,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 1.0.0-rc.2
+    app.kubernetes.io/version: 1.0.0-rc.3
 spec:
   maxUnavailable: 1
   selector:
@@ -414,7 +414,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 1.0.0-rc.2
+    app.kubernetes.io/version: 1.0.0-rc.3
 spec:
   replicas: 2
   strategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}
@@ -454,7 +454,7 @@ spec:
                   matchLabels: {"app.kubernetes.io/instance":"ironkv","app.kubernetes.io/name":"ironkv-proxy"}
       containers:
         - name: proxy
-          image: registry.example/ironkv:1.0.0-rc.2
+          image: registry.example/ironkv:1.0.0-rc.3
           imagePullPolicy: IfNotPresent
           command: [ironkv, proxy]
           args:
@@ -508,7 +508,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 1.0.0-rc.2
+    app.kubernetes.io/version: 1.0.0-rc.3
 spec:
   selector: {"app.kubernetes.io/instance":"ironkv","app.kubernetes.io/name":"ironkv-proxy"}
   ports:
@@ -523,7 +523,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 1.0.0-rc.2
+    app.kubernetes.io/version: 1.0.0-rc.3
 spec:
   maxUnavailable: 1
   selector:
@@ -537,7 +537,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 1.0.0-rc.2
+    app.kubernetes.io/version: 1.0.0-rc.3
 spec:
   type: ClusterIP
   selector:
@@ -555,7 +555,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 1.0.0-rc.2
+    app.kubernetes.io/version: 1.0.0-rc.3
     ironkv/scrape: "true"
 spec:
   clusterIP: None
@@ -576,10 +576,10 @@ metadata:
   labels:
     app.kubernetes.io/instance: ironkv
     app.kubernetes.io/name: ironkv
-    app.kubernetes.io/version: 1.0.0-rc.2
+    app.kubernetes.io/version: 1.0.0-rc.3
   annotations:
     ironkv/volume-size: "20Gi"
-    ironkv/pod-checksum: "eb2603f97db3"
+    ironkv/pod-checksum: "c2fb16be298c"
 spec:
   serviceName: ironkv-nodes
   replicas: 3
@@ -623,7 +623,7 @@ spec:
             topologyKey: kubernetes.io/hostname
       containers:
         - name: ironkv
-          image: registry.example/ironkv:1.0.0-rc.2
+          image: registry.example/ironkv:1.0.0-rc.3
           imagePullPolicy: IfNotPresent
           args:
             - --config=/etc/ironkv/nodes/$(IRONKV_NODE_ID).toml

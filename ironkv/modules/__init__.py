@@ -7,9 +7,11 @@ does not need:
     DESIGN.md     how the module works, and why
     state/        data types and other replicated state, without any I/O
     commands/     commands and handlers, with their documentation in `command_docs.json`
+    machine/      code that takes part in applying a log entry, such as a guard of writes
     node/         code that runs in a server process, such as INFO fields and metrics
     proxy/        code that runs in `ironkv proxy`
     cli/          subcommands of `ironkv`
+    client/       helpers by which the tools talk to a cluster; `store/` has those for files
     checks.py     health checks for `ironkv doctor`
 
 Unlike Redis modules, these are not plug-ins, and no setting turns one off. The reason is that any log entry

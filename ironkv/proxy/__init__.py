@@ -19,7 +19,7 @@ the code in this order:
     handover   passes the clients to the proxy that replaces this one
     program/   the process: sockets, TLS, signals and metrics
 
-All of this code serves one leader. With shards, `modules.shards.proxy` divides the requests among several.
+This code sends all requests to one leader. With shards, `modules.shards.proxy` divides them among several.
 
 Only `program` touches sockets and clocks. All other code uses `cluster.link.ProxyNetwork`, so that tests and
 the simulation can run the real proxy in virtual time. Each subpackage says what it may import, and

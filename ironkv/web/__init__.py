@@ -6,5 +6,6 @@ loop, which returns plain dicts and lists.
 
 Read `server` first. Then read `node_api`, the interface to the node, and `node_adapter`, which implements it.
 `metrics`, `health`, `findings` and `console` produce the responses. `late_server` keeps the import of the
-server from delaying the start of a node.
+server from delaying the start of a node. The other files are the console's login (`auth`) and API, and
+`page/` has its web page.
 """

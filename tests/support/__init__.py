@@ -7,6 +7,6 @@ Most tests run real code in virtual time. Begin with these files:
     virtual_shards    several such clusters as shards, with `sharded_proxy` in front of them
     write_load        writers for real processes, and the check that no acknowledged write is lost
 
-Each of the other files has the helpers for the subject that its name gives. A campaign or a simulation keeps
-its own parts in its own folder. The files beside `tests/conftest.py` decide which tests run, and how.
+The first line of each other file says what it has. A simulation or a nightly campaign keeps its parts in its
+own folder. The files beside `tests/conftest.py` decide which tests run, and how.
 """
