@@ -13,6 +13,7 @@ from ironkv.state.tables import feature_level
 from ironkv.testing import Cluster, free_ports, surroundings, wait_for
 from ironkv.version import full_version
 from tests.cluster.conftest import VERY_CALM
+from tests.support.ports import port_for_a_cluster
 from tests.support.upgrades import (
     HOLD,
     SETTINGS,
@@ -89,6 +90,25 @@ def test_status_stops_the_rolling_upgrade_and_a_stop_upgrades_the_cluster(
         assert f"on node1, node2, node3. {REMEDY}" in text
         restart_all(cluster, surroundings())
         check_upgraded(cluster, feature_level.LEVEL)
+
+
+@pytest.mark.parametrize("remedy", [REMEDY, REMEDY_FOR_A_HOLD], ids=["1.0.0rc1", "a held level"])
+def test_the_rolling_restart_of_a_local_cluster_stops_no_node(tmp_path: Path, remedy: str) -> None:
+    def run(version: Environment, *words: str) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-m", "ironkv.cli", "cluster", *words, "--dir", "demo"]
+        environment = {**surroundings(), **version}
+        return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
+
+    try:
+        run(environment_of(COMMIT_OF_RC1, tmp_path), "start", "--port", str(port_for_a_cluster()))
+        if remedy == REMEDY_FOR_A_HOLD:
+            run({**environment_of(PREVIOUS_COMMIT, tmp_path), **HOLD}, "restart")
+        refused = run(HOLD, "restart", "--rolling")
+        assert refused.returncode == 1
+        assert remedy in " ".join(refused.stderr.split())
+        assert "stopping" not in refused.stdout
+    finally:
+        run({}, "stop")
 
 
 def test_a_node_and_a_proxy_refuse_older_nodes_and_the_node_can_go_back(tmp_path: Path) -> None:
