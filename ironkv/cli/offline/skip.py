@@ -27,7 +27,6 @@ from functools import partial
 from itertools import count
 from multiprocessing.connection import Connection, Pipe
 from pathlib import Path
-from tempfile import TemporaryFile
 from typing import Any, Final, NoReturn
 
 from ironkv.cli import arguments, output
@@ -40,9 +39,9 @@ from ironkv.state.machine import entry_codec
 from ironkv.state.machine.items import Deferred
 from ironkv.storage.advice import UPGRADE_GUIDE, is_single_server
 from ironkv.storage.codec import checksum_of
-from ironkv.storage.lmdb_env import SHARED_MEMORY
 from ironkv.storage.skips import SKIPPED, Skip, read_skips, record_skip
 from ironkv.system.child_python import start_module
+from ironkv.system.memory_file import memory_file
 
 TIMEOUT_S: Final = 60.0
 SHOWN: Final = 20
@@ -232,9 +231,8 @@ def first_failure(directory: Path, timeout_s: float, quiet: bool = True) -> Fail
 def _replay_in_child(directory: Path, timeout_s: float, quiet: bool, examined: int) -> Failure | None:
     """Run `_replay` in a child process, because the replay may crash or hang just as the node did."""
     with ExitStack() as stack:
-        folder = SHARED_MEMORY if os.access(SHARED_MEMORY, os.W_OK) else None  # the disk may be full
-        shared = stack.enter_context(TemporaryFile(buffering=0, dir=folder))
-        shared.write(bytes(_Position()))
+        shared = stack.enter_context(memory_file())  # the disk may be full, and so may /dev/shm
+        shared.truncate(ctypes.sizeof(_Position))
         applying = _Position.from_buffer(mmap.mmap(shared.fileno(), 0))
         receiver, sender = Pipe(duplex=False)
         stack.enter_context(receiver)
