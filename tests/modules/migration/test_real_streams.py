@@ -138,6 +138,18 @@ def _commands(lines: str) -> list[list[str]]:
     return [shlex.split(line) for line in lines.split("; ")]
 
 
+def _creation_of_consumers(source: Client) -> Iterator[list[Argument]]:
+    """Yield the commands that create each present consumer of each stream, if it is missing."""
+    for database in range(16):
+        source.call("SELECT", database)
+        yield ["SELECT", database]
+        for key in source.call("KEYS", "*"):
+            groups = source.call("XINFO", "GROUPS", key) if source.call("TYPE", key) == "stream" else []
+            for _, group, *_ in groups:
+                for _, consumer, *_ in source.call("XINFO", "CONSUMERS", key, group):
+                    yield ["XGROUP", "CREATECONSUMER", key, group, consumer]
+
+
 def _check_files(migration: Migration) -> None:
     """Import the append-only file, then the RDB file, then an append-only file that consists of commands."""
     source = migration.source
@@ -153,7 +165,10 @@ def _check_files(migration: Migration) -> None:
         ),
         "the file is rewritten",
     )
+    consumers = [*_creation_of_consumers(source)]
     source.call("DEBUG", "LOADAOF")  # such a file lacks the pending ids of deleted entries, for example
+    # Redis 7.0 also loses a consumer that had only such ids. Later versions keep it, and so does IronKV.
+    source.pipeline([*consumers, ["SELECT", 0]])
     migration.check_import(directory / "appendonlydir")
 
 
