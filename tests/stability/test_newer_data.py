@@ -20,11 +20,23 @@ from ironkv.storage import codec
 from ironkv.storage.snapshots import store
 from tests.stability import unpack
 from tests.stability.opening import hashes_of
+from tests.support.child_python import run_first_in_children
 from tests.support.virtual_cluster import Maker
 
 pytestmark = pytest.mark.system
 
 NEWER: Final = "A newer version of IronKV has written this data"
+LOWER_LEVEL: Final = """
+import sys
+if "ironkv.cli.offline.skip" in sys.orig_argv:
+    from ironkv.state.tables import feature_level
+    feature_level.LEVEL = 5
+"""
+UNKNOWN_HASHES: Final = """
+    from ironkv.state.types.hashes import Hash
+    Hash.from_pieces = lambda *_: int("an unknown encoding")
+"""
+"""What the fixture `newer` changes, for the child process of `ironkv skip`."""
 INTO: Final = "--cluster new --into node1=new"
 TOOLS: Final = [
     "verify commands",
@@ -51,15 +63,20 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.fixture(params=["level", "value"])
-def newer(request: pytest.FixtureRequest, folder: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def newer(
+    request: pytest.FixtureRequest, folder: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> Path:
     """Return a recording that has a higher level, and perhaps also values in an unknown form."""
 
     def from_pieces(*_: Any) -> None:
         raise ValueError("an unknown encoding")
 
     monkeypatch.setattr(feature_level, "LEVEL", 5)
+    in_children = LOWER_LEVEL
     if request.param == "value":
         monkeypatch.setattr(Hash, "from_pieces", from_pieces)
+        in_children += UNKNOWN_HASHES
+    run_first_in_children(in_children, monkeypatch, tmp_path)
     return folder
 
 

@@ -12,6 +12,8 @@ import pytest
 from ironkv.admin.client.connection import Client
 from ironkv.testing import Cluster, Node, wait_for
 from tests.cluster.conftest import CALM
+from tests.node.conftest import cluster as cluster
+from tests.node.conftest import make_cluster as make_cluster
 from tests.web.chromium import Page
 
 TOKEN = "a token of this test"

@@ -23,6 +23,7 @@
 static char ours[FDS];
 static int log_fd = -1;
 static const char *root;
+static pid_t recorded_pid;
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 
 #define REAL(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
@@ -40,6 +41,9 @@ __attribute__((constructor)) static void begin(void) {
     const char *path = getenv("LOSSY_LOG");
     if (root && path) log_fd = REAL(open)(path, O_WRONLY | O_CREAT | O_APPEND, 0600);
     if (log_fd < 0) root = NULL;
+    /* A child has other files under the same descriptors, so it must not write to this log. */
+    recorded_pid = getpid();
+    unsetenv("LOSSY_LOG");
 }
 
 static int is_ours(int fd) { return fd >= 0 && fd < FDS && ours[fd]; }
@@ -103,6 +107,8 @@ OPENAT(openat)
 OPENAT(openat64)
 
 int close(int fd) {
+    /* Between vfork and exec, a child closes its descriptors, and shares the lock and `ours` with its parent. */
+    if (getpid() != recorded_pid) return syscall(SYS_close, fd);
     pthread_mutex_lock(&lock);
     if (is_ours(fd)) {
         note('C', fd, 0, NULL, 0);
