@@ -75,7 +75,7 @@ def _note(offence: str) -> None:
 
 
 def _audit(event: str, _: tuple[Any, ...]) -> None:
-    if event in OUTSIDE:
+    if _offences is not None and event in OUTSIDE:  # at the exit, Python sets all globals to None
         _note(OUTSIDE[event])
 
 
