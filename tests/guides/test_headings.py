@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.guides.sections import sections_of
+from tests.support import archived_shop
 
 WITHOUT_COMMANDS = {
     "Copy a cluster",
@@ -28,6 +29,7 @@ RULES = {"Changes of users", "What an undo can change"}
 @pytest.mark.parametrize("page", ["repair.md", "undo.md", "members.md", "security.md"])
 def test_each_section_is_named_by_a_test(page: str) -> None:
     this = Path(__file__)
-    code = "".join(file.read_text() for file in this.parent.glob("*.py") if file != this)
+    files = [*this.parent.glob("*.py"), Path(archived_shop.__file__)]
+    code = "".join(file.read_text() for file in files if file != this)
     guide = takewhile(lambda heading: heading not in RULES, sections_of(page))
     assert {heading for heading in guide if f'"{heading}"' not in code} <= WITHOUT_COMMANDS
