@@ -47,6 +47,8 @@ A bucket with more keys is divided into parts. A part with more keys becomes a `
 """
 FEW: Final = 64
 """Number of outdated heap entries that never cause the heap to be rebuilt."""
+_COPIED_LENGTHS: Final = frozenset({1, 2, 4, 8})
+"""Lengths at which a shrinking list is copied. Python does not shrink one that has under 32 places."""
 
 
 def part_of(key: bytes) -> int:
@@ -118,6 +120,8 @@ class ExpiryIndex:
             key = part.pop(place)
             if not part:
                 self._drop(number)
+            elif len(part) in _COPIED_LENGTHS:
+                self.parts[name] = part[:]
         return key
 
     def due_from_ms(self) -> int | None:
