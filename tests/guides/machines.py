@@ -14,7 +14,6 @@ All machines run below one PID namespace, so the kernel kills all their processe
 
 import os
 import shlex
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -24,13 +23,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs import IP, MOUNT, PGREP, SYSTEMD_NSPAWN, UNSHARE
+from tests.programs import IP, MOUNT, PGREP, SYSTEMD_NSPAWN, UNSHARE, Program
 
 PATH = "/usr/local/bin:/usr/bin:/usr/sbin"
 
 PYTHON = Path(sys.executable).resolve()
 """The Python of the tests, outside their virtual environment. The distribution's may be too old."""
-OLD_PYTHON = Path(shutil.which("python3.14") or "/usr/bin/python3.14").resolve()
+OLD_PYTHON = Path(Program("python3.14", "uv python install 3.14").find() or "/usr/bin/python3.14").resolve()
 """The oldest Python of the previous version. It may not exist."""
 
 SSH = """\
