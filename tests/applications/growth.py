@@ -235,7 +235,9 @@ def _divided(slots: Sequence[int], count: int) -> list[Sequence[int]]:
 def _has_no_shards(port: int) -> bool:
     """Return whether a proxy accepts another database, and a transaction with keys of two slots."""
     with Client("127.0.0.1", port, campaign.PATIENCE_S) as client:
-        replies = client.pipeline([("SELECT", 1), ("MULTI",), ("INCR", "a"), ("INCR", "b"), ("EXEC",)])
+        if isinstance(client.pipeline([("SELECT", 1)])[0], ErrorReply):
+            return False  # the proxy closes the connection after a refused SELECT
+        replies = client.pipeline([("MULTI",), ("INCR", "a"), ("INCR", "b"), ("EXEC",)])
     return not any(isinstance(reply, ErrorReply) for reply in replies)
 
 
