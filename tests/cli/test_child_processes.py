@@ -9,6 +9,7 @@ import pytest
 
 from ironkv.cli.__main__ import main
 from tests.cli.conftest import Builder, fill
+from tests.programs import MOUNT, UNSHARE
 from tests.support.child_python import run_first_in_children
 
 pytestmark = pytest.mark.system
@@ -55,3 +56,13 @@ sys.addaudithook(lambda event, _: event == "mmap.__new__" and signal.raise_signa
 """
     run_first_in_children(code, monkeypatch, tmp_path)
     assert main(["skip", str(builder.stop())]) == 0
+
+
+def test_skip_works_while_the_shared_memory_is_full(builder: Builder) -> None:
+    fill(builder)
+    alone = [UNSHARE.require(), "--map-root-user", "--mount", "sh", "-c"]
+    shrink = f"{MOUNT.require()} -t tmpfs -o size=4k full /dev/shm && head -c 4096 /dev/zero >/dev/shm/file"
+    if subprocess.call([*alone, shrink]):
+        pytest.skip("NOT TESTED: this user may not create a mount namespace")
+    skip = [sys.executable, "-m", "ironkv.cli", "skip", str(builder.stop())]
+    subprocess.run([*alone, f'{shrink} && exec "$@"', "sh", *skip], check=True)
