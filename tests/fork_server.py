@@ -73,6 +73,7 @@ def _server(_: int) -> tuple[socket.socket, Mapping[str, str]]:
             [sys.executable, "-m", "tests.fork_server"],
             cwd=ROOT, env=environment, stdin=theirs, start_new_session=True,
         )  # fmt: skip
+    atexit.register(requests.close)
     atexit.register(process.wait)
     atexit.register(requests.shutdown, socket.SHUT_RDWR)  # runs first, and tells the server to end
     return requests, environment
