@@ -53,6 +53,8 @@ class Finding(NamedTuple):
     """Name of the shard that the finding is about; empty if it is not about one shard."""
     exception: str = ""
     """Work and exception of an `INTERNAL_ERROR`, such as `Budget._renew (KeyError)`; otherwise empty."""
+    queue: str = ""
+    """Job queue that the text names, spelled as there. The console shows it literally, and links to it."""
 
     @property
     def is_problem(self) -> bool:

@@ -38,13 +38,16 @@ def _stuck(leader: NodeStatus) -> Iterator[Finding]:
             return
         queue = msgspec.json.decode(text, type=JobQueue)
         jobs = "jobs" if queue.waiting is None else _counted(queue.waiting, "job")
-        advice = "Start or restart its workers"
-        if queue.kind not in SHOWS_BUSY_WORKERS:
-            advice += ", unless all of them are busy with long jobs"
-        yield warning(
-            STUCK,
-            f"the queue {queue.title} has {jobs}, and no worker has taken one for {queue.unmoved}. {advice}",
-        )
+        text = f"the queue {queue.title} has {jobs}, and no worker has taken one for {queue.unmoved}"
+        yield warning(STUCK, f"{text}. {advice_for(queue)}")._replace(queue=queue.title)
+
+
+def advice_for(queue: JobQueue) -> str:
+    """Return what to do about a queue, for its finding and its row in the console; empty if all is well."""
+    if queue.state != "stuck":
+        return ""
+    unless = "" if queue.kind in SHOWS_BUSY_WORKERS else ", unless all of them are busy with long jobs"
+    return f"Start or restart its workers{unless}"
 
 
 def _filling(leader: NodeStatus) -> Iterator[Finding]:
@@ -59,7 +62,7 @@ def _filling(leader: NodeStatus) -> Iterator[Finding]:
             f"the backlog of jobs grows by {size(growth * 3600)} an hour, most of all in the queue "
             f"{leader.info['queues_fastest']}, and reaches maxmemory in about {duration(left_s)}. Add "
             "workers, queue fewer jobs, or raise maxmemory",
-        )
+        )._replace(queue=leader.info["queues_fastest"])
 
 
 def note(info: Mapping[str, str]) -> str:

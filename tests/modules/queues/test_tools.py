@@ -51,7 +51,7 @@ def test_who_sees_what(tmp_path, capsys, monkeypatch):
         monkeypatch.setenv("IRONKV_PASSWORD", "secret")
         as_monitor = "--port", str(node.port), "--user", "monitor"
         assert main(["queues", *as_monitor]) == 0
-        assert re.search(r'\n\[red\]mail\\"<b> +Celery +2 +- +- +- +- +0 ', capsys.readouterr().out)
+        assert re.search(r'\n\[red\]mail"<b> +Celery +2 +- +- +- +- +0 ', capsys.readouterr().out)
         assert main(["queues", "--json", *as_monitor]) == 0
         printed = capsys.readouterr().out
         assert [row["waiting"] for row in json.loads(printed)["queues"]] == [2]
@@ -66,5 +66,5 @@ def test_who_sees_what(tmp_path, capsys, monkeypatch):
             capsys.readouterr()
             assert main(["dump", str(source)]) == 0
             table = capsys.readouterr().out.partition("\nqueues")[2]
-            assert re.search(r'\n\[red\]mail\\"<b> +Celery +2 ', table)
+            assert re.search(r'\n\[red\]mail"<b> +Celery +2 ', table)
             assert "workers" not in table

@@ -5,6 +5,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import asdict
 
+from ironkv.modules.queues.checks import advice_for
 from ironkv.modules.queues.node.watch import QueueWatch
 from ironkv.modules.queues.state.table import QueueTable
 from ironkv.node.features import Features
@@ -33,6 +34,8 @@ class QueueReports(Feature):
             rows = [each.row for each in sampled.queues]
             table = QueueTable(sampled.sampled_ms, sampled.is_complete, rows)
             yield "queue_table", msgspec.json.encode(table).decode()
+            # One for each row. With these, `ironkv queues NAME` finds the keys that hold the jobs.
+            yield "queue_places", msgspec.json.encode([each.place for each in sampled.queues]).decode()
 
     @reports("health")
     def _summary(self) -> Fields:
@@ -87,6 +90,7 @@ class QueuesPart(ModulePart):
                 "total": len(sampled.queues),
                 "rows": [
                     {**asdict(each.row), "remark": each.row.remark, "history": each.history}
+                    | {"place": each.place, "advice": advice_for(each.row)}
                     for each in sampled.queues[:CONSOLE_MAX]
                 ],
             }

@@ -12,7 +12,7 @@ from msgspec import Struct
 from ironkv.modules.queues.state.libraries import LIBRARIES
 from ironkv.modules.queues.state.table import STUCK_S, JobQueue
 from ironkv.modules.queues.state.view import OnOtherShard, Place, Sample, View
-from ironkv.resp.quoting import quoted
+from ironkv.resp.quoting import readable
 
 HISTORY_POINTS: Final = 30
 POINT_MS: Final = 60_000
@@ -70,7 +70,7 @@ def track(view: View, place: Place, before: TrackedQueue | None) -> TrackedQueue
         return None
     now_ms = view.now_ms
     row = JobQueue(
-        _name_of(place) if before is None else before.row.name, place.db, place.kind, sample.key,
+        _name_of(place), place.db, place.kind, sample.key,
         sample.next_end, sample.waiting, sample.running, sample.delayed, sample.failed, sample.workers,
         sample.idle,
     )  # fmt: skip
@@ -135,8 +135,8 @@ def _sizes(before: TrackedQueue, now_ms: int, sample: Sample) -> list[tuple[int,
 
 
 def _name_of(place: Place) -> str:
-    """Return a name in printable ASCII. It includes an unusual prefix, which tells applications apart."""
+    """Return a printable name. It includes an unusual prefix, which tells applications apart."""
     name = place.name if place.prefix == LIBRARIES[place.kind].usual_prefix else place.prefix + place.name
     if place.kind == "stream":
         name += b" (%b)" % place.detail
-    return quoted(name)[1:-1]
+    return readable(name)
