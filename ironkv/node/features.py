@@ -71,6 +71,8 @@ from ironkv.features.pubsub.pubsub import PubSub
 from ironkv.features.pubsub.subscription_links import SubscriptionLinkCommands
 from ironkv.features.pubsub.subscriptions import Subscriptions
 from ironkv.features.pubsub.throttle import PublisherThrottle
+from ironkv.features.returns.leader import Returns
+from ironkv.features.returns.pending import PendingReturns
 from ironkv.features.scripts.busy import BusyScript
 from ironkv.features.scripts.scripts import Scripts, WantsDebugger
 from ironkv.features.sessions.commands import SessionCommands
@@ -174,7 +176,9 @@ class Features:
         self.sessions = SessionManager(server)
         self.proxies = ProxyReports(server)
         self.session_commands = SessionCommands(server, self.sessions, self.proxies, self.lineage)
-        self.blocking = Blocking(server, authorizer, self.client_memory)
+        self.returns = Returns(server, self.sessions)
+        self.pending_returns = pending_returns = PendingReturns(server.group)
+        self.blocking = Blocking(server, authorizer, self.client_memory, self.sessions, pending_returns)
         self.waits = Waits(server)
         self.connection = ConnectionCommands(server, authorizer)
         self.proxied_clients = ProxiedClients(server, authorizer, transactions, self.lineage)
@@ -203,9 +207,9 @@ class Features:
         self.discovery = OpenDiscovery(server, authorizer, self.announcements)
         self.forwarding: Forwarding | None = None
         if server.settings.forwards:
-            self.forwarding = Forwarding(server, authorizer, transactions, self.config)
+            self.forwarding = Forwarding(server, authorizer, transactions, self.config, pending_returns)
         if server.settings.redirects:
-            ReplicaForwarding(server, self.config)
+            ReplicaForwarding(server, self.config, pending_returns)
         self.forwarded = RemoteConnections(server, authorizer, transactions, self.sessions)
         self.audit = Audit(server, authorizer, scripts.runner)
         self.connection_restore = ConnectionRestore(

@@ -65,6 +65,7 @@ async def hand_over(server: Server, features: Features) -> None:
     await _close_clients(server, features)
     await wait_until(group, lambda: not resignation.is_pending)
     _cancel_rest(server)
+    await wait_until(group, lambda: group.proposals.idle and not features.pending_returns)
     features.forwarded.leave()  # not earlier: if all nodes stop at once, one of them must serve the others
     await wait_until(group, lambda: group.proposals.idle and features.forwarded.idle)
 

@@ -8,6 +8,7 @@
     Status           simple string
     ReplyError       error
     list, tuple      array
+    Popped           array
     dict             flat array             map `%`
     Members          array                  set `~`
     Pairs            flat array             array of arrays
@@ -63,6 +64,17 @@ class Pairs(list[Any]):
 
 class Keyed(list[Any]):
     """(key, value) pairs for XREAD: a map in RESP3 only. A key may occur twice."""
+
+
+type PopOrigin = tuple[int, int, bytes]
+"""The number of a blocking pop, the index of its database, and the command that puts its elements back."""
+
+
+class Popped(list[Any]):
+    """Reply of a blocking pop whose elements can return: the key, and then what was taken from it."""
+
+    __slots__ = ("origin",)
+    origin: PopOrigin
 
 
 class Push(list[Any]):
@@ -393,6 +405,7 @@ ENCODERS: Final[dict[type, Callable[[list[bytes], Any, int], None]]] = {
     Status: _wire,
     list: _array,
     tuple: _array,
+    Popped: _array,
     dict: _map,
     Members: _members,
     Pairs: _pairs,
@@ -410,7 +423,7 @@ ENCODERS: Final[dict[type, Callable[[list[bytes], Any, int], None]]] = {
     _NullArray: _null_array,
 }
 
-COLLECTIONS: Final = frozenset((list, dict, Members, Pairs, Keyed, PreEncoded))
+COLLECTIONS: Final = frozenset((list, dict, Popped, Members, Pairs, Keyed, PreEncoded))
 """Types of replies that may be large without being one string."""
 COMPOSITES: Final = COLLECTIONS | {tuple, ByProtocol, Verbatim, BigNumber}
 """`COLLECTIONS`, plus the types that may wrap one or hold a long text. These count toward output limits."""

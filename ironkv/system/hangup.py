@@ -42,6 +42,28 @@ def has_hung_up(transport: asyncio.BaseTransport) -> bool:
     return bool(poller.poll(0))
 
 
+@singledispatch
+def has_accepted_output(transport: asyncio.WriteTransport) -> bool | None:
+    """Return True if the peer has acknowledged all output, False if the connection is broken, and else None.
+
+    After the peer's EOF, the event loop no longer reads the socket, and so would not report a reset.
+    A transport without a socket, as in simulation tests, registers its own implementation.
+    """
+    sock = transport.get_extra_info("socket")
+    if sock is None or sock.fileno() < 0 or transport.is_closing():
+        return False
+    poller = select.poll()
+    poller.register(sock.fileno(), select.POLLERR)  # a hang-up in both directions is always reported
+    if poller.poll(0):
+        return False
+    return None if transport.get_write_buffer_size() or in_send_buffer(transport) else True
+
+
+def is_unix_socket(transport: asyncio.BaseTransport) -> bool:
+    sock = transport.get_extra_info("socket")
+    return sock is not None and sock.family == socket.AF_UNIX
+
+
 def has_peer_left(error: Exception | None) -> bool:
     """Return whether `error`, the argument of `connection_lost`, means that the peer closed the connection.
 

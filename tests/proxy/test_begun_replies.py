@@ -56,9 +56,8 @@ def test_former_leader_that_freezes_amid_the_reply_is_left(proxy: VirtualProxy, 
     cluster.nodes["node2"].pause()
     proxy.mute("node2")
     assert reader.read_all() == []
-    assert not reader.is_closed
     cluster.advance(5_000)
-    assert reader.is_closed
+    assert reader.read_all() == [JOBS]  # the next leader holds the reply of a pop, whatever its size
 
 
 def test_stopping_leader_waits_for_a_slow_reader(proxy: VirtualProxy, reader: Reader) -> None:

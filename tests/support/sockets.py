@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from ironkv.system.hangup import has_hung_up, is_delivering
+from ironkv.system.hangup import has_accepted_output, has_hung_up, is_delivering
 from ironkv.system.keepalive import unacknowledged_s
 from tests.support.virtual_cluster import Socket
 
@@ -118,6 +118,12 @@ class End:
         """Return whether the end of the stream waits behind the unread chunks."""
         return not (self.is_cut or self.forgotten_s or all(self._arriving))
 
+    def has_accepted_output(self) -> bool | None:
+        """Return what the peer's kernel has answered to the last write. A closed socket sends a reset."""
+        if self.is_open and (self.is_cut or self.forgotten_s or self.peer.is_cut):
+            return None
+        return self.is_open and self.peer.is_open
+
     def pause_reading(self) -> None:
         self._is_reading = False
 
@@ -174,6 +180,7 @@ class End:
 
 
 has_hung_up.register(End, End.is_hung_up)
+has_accepted_output.register(End, End.has_accepted_output)
 unacknowledged_s.register(End, End.unacknowledged_s)
 is_delivering.register(End, lambda end: end.get_write_buffer_size() > 0)
 

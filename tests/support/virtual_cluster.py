@@ -44,7 +44,7 @@ from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.storage.io_thread import Done
 from ironkv.system import clock
 from ironkv.system.clock import ClusterClock
-from ironkv.system.hangup import has_hung_up, is_delivering
+from ironkv.system.hangup import has_accepted_output, has_hung_up, is_delivering
 from tests.support import versions
 from tests.support.exceptions import Planted, Unexpected
 
@@ -599,6 +599,8 @@ class Transport:
         self.buffered = 0
         self.is_hung_up = False
         """Whether the end of the client's input has arrived. The node may not have read it."""
+        self.has_left = False
+        """Whether the client has closed its socket, which answers any output with a reset."""
 
     def get_extra_info(self, name: str) -> Any:
         known = {"socket": Socket(), "peername": self.peer, "sockname": ("10.0.0.1", 7000)}
@@ -648,6 +650,7 @@ class Transport:
 
 
 has_hung_up.register(Transport, lambda transport: transport.is_hung_up)
+has_accepted_output.register(Transport, lambda transport: not (transport.has_left or transport.aborted))
 is_delivering.register(Transport, lambda transport: transport.get_write_buffer_size() > 0)
 
 

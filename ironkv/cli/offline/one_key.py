@@ -32,6 +32,8 @@ _EFFECTS_WITHOUT_KEYS: Final = {
     effects.FIRST_USERS,
     effects.LIBRARIES,
     effects.MESSAGE,
+    effects.POP_RETURNED,
+    effects.REPLIES_RECEIVED,
     effects.SCRIPT,
     effects.SESSION_END,
     effects.SESSION_OPEN,

@@ -3,5 +3,5 @@
 Each popped element goes to exactly one client, and clients are served in the order in which they began to
 wait.
 
-Read `blocking` first, then `waiter`, `waiter_queue`, `pacing` and `claims`.
+Read `blocking` first, then `waiter`, `waiter_queue`, `pacing`, `claims` and `silent_receivers`.
 """

@@ -45,11 +45,14 @@ from ironkv.errors import (
 from ironkv.features.acl.authorization import Authorizer
 from ironkv.features.blocking.claims import Claims
 from ironkv.features.blocking.pacing import SHORT_PATIENCE_MS, Pacing
+from ironkv.features.blocking.silent_receivers import SilentReceivers
 from ironkv.features.blocking.waiter import MOVES_ELEMENT, Waiter
 from ironkv.features.blocking.waiter_queue import Interest, WaiterQueue
 from ironkv.features.limits.client_memory import ClientMemory
+from ironkv.features.returns.pending import OwnPop, PendingReturns
+from ironkv.features.sessions.sessions import SessionManager
 from ironkv.request_rules.refusals import is_abandoned
-from ironkv.resp.replies import NULL_ARRAY, Reply, size_of
+from ironkv.resp.replies import NULL_ARRAY, Popped, Reply, size_of
 from ironkv.server.client import Client
 from ironkv.server.dry_runs import AwaitingHeadroom
 from ironkv.server.feature import Feature, reports
@@ -84,11 +87,20 @@ KEY_BYTES: Final = 650
 class Blocking(Feature, Observer):
     """Blocked clients, by key."""
 
-    def __init__(self, server: Server, authorizer: Authorizer, memory: ClientMemory) -> None:
+    def __init__(
+        self,
+        server: Server,
+        authorizer: Authorizer,
+        memory: ClientMemory,
+        sessions: SessionManager,
+        returns: PendingReturns,
+    ) -> None:
         super().__init__(server)
         self._authorizer = authorizer
         self._pacing = Pacing(memory)
         self._claims = Claims(server, self._claim)
+        self._silent = SilentReceivers(self.group, sessions, self._continue)
+        self._returns = returns
         self.queues: dict[Key, dict[Interest, WaiterQueue]] = {}
         """Queues of waiters by key. No queue is empty, and a key without waiters is not in it."""
         self._tickets = count()
@@ -273,10 +285,19 @@ class Blocking(Feature, Observer):
         else:
             if waiter.reading is None and not isinstance(reply, OutOfSpace):  # the attempt has run
                 waiter.command.usage.unfinished += 1
-            self._enqueue(waiter)
-            for queue in waiter.queues:
-                queue.note_idle(waiter)
-                self._ready[queue] = None  # an element may have arrived meanwhile
+            self._continue(waiter)
+
+    def _continue(self, waiter: Waiter) -> None:
+        """Let a waiter get attempts again."""
+        self._enqueue(waiter)
+        for queue in waiter.queues:
+            queue.note_idle(waiter)
+            self._ready[queue] = None  # an element may have arrived meanwhile
+
+    def tried_too_late(self, waiter: Waiter, reply: Reply) -> None:
+        """Put back what an attempt has taken for a client that has left."""
+        if type(reply) is Popped and waiter.may_return:
+            self._returns.return_own(reply)
 
     def _overtaken(self, waiter: Waiter, reply: Reply) -> Waiter | None:
         """Return a waiter that has waited longer than `waiter`, and should get `reply` instead, or None.
@@ -292,7 +313,7 @@ class Blocking(Feature, Observer):
         """
         if waiter.type_name == b"stream" or isinstance(reply, ReplyError) or waiter.client.in_session:
             return None
-        if type(reply) is list and MOVES_ELEMENT not in waiter.command.own_traits:
+        if isinstance(reply, list) and MOVES_ELEMENT not in waiter.command.own_traits:
             key = reply[0]  # the reply of a pop begins with the key that had the element
         else:
             key = waiter.keys[0]
@@ -346,7 +367,10 @@ class Blocking(Feature, Observer):
             client.put_back(with_less_time(waiter.command, waiter.resolved_args, waited_ms))
             client.resume()
         else:
+            is_next_output = not (client.pending or client.queued)
             waiter.future.resolve(reply)
+            if waiter.may_return and type(reply) is Popped and is_next_output:
+                client.follow_pop(OwnPop(self._returns, reply))
 
     def _fail(self, waiter: Waiter, error: Exception) -> None:
         """Unblock the client after an exception, unless an attempt is in progress and finds an element."""
@@ -356,11 +380,13 @@ class Blocking(Feature, Observer):
     def _drops_out(self, waiter: Waiter) -> bool:
         """Remove a waiter whose client has disconnected or has lost the permission for its command.
 
-        Return True if the waiter was removed. Call this before giving any data to a client that has waited,
-        so that no element is lost to a closed connection or revealed to a user without access.
+        Return True if the waiter was removed, or is parked. Call this before giving any data to a client that
+        has waited, so that no element is lost to a dead connection or revealed to a user without access.
         """
         if waiter.client.has_input_ended():
             waiter.client.close_while_blocked()
+            return True
+        if waiter.reading is None and self._silent.park_if_silent(waiter):
             return True
         refusal = self._authorizer.refusal(waiter.client, waiter.command, waiter.args)
         if refusal is not None:
@@ -411,6 +437,8 @@ class Blocking(Feature, Observer):
             waiter.timer = None
         if waiter.claim_ms is not None:
             self._claims.forget(waiter)
+        if waiter.is_parked:
+            self._silent.forget(waiter)
         if waiter.pending:
             self.group.proposals.cancel(waiter, waiter.item)
         if not waiter.queued:

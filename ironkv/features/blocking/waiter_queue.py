@@ -58,7 +58,7 @@ class WaiterQueue:
         again.
         """
         self._idle_from = 0
-        """Ticket below which every waiter has an attempt in progress.
+        """Ticket below which every waiter has an attempt in progress, or is parked.
 
         Without it, each of 8,000 pipelined pushes would pass all the waiters of the pushes before it.
         """
@@ -67,7 +67,7 @@ class WaiterQueue:
         del self.waiters[bisect_left(self.waiters, waiter.ticket, key=_ticket_of)]
 
     def note_idle(self, waiter: Waiter) -> None:
-        """Record that the attempt of a waiter has found nothing. The waiter keeps its place."""
+        """Record that a waiter's attempt has found nothing, or its parking has ended. It keeps its place."""
         self._idle_from = min(self._idle_from, waiter.ticket)
         self.may_follow = True
 
@@ -77,7 +77,7 @@ class WaiterQueue:
         ticket = self._idle_from
         while (position := bisect_left(waiters, ticket, key=_ticket_of)) < len(waiters):
             waiter = waiters[position]
-            if not waiter.pending:
+            if not (waiter.pending or waiter.is_parked):
                 yield waiter
             elif ticket == self._idle_from:
                 self._idle_from = waiter.ticket + 1

@@ -37,6 +37,8 @@ class OpenRequestGroup:
     """Number of the group within the session. Later groups have higher numbers."""
     answered: int = 0
     """Number of requests whose replies the client already has."""
+    has_large_reply: bool = False
+    """Whether the replicas may hold a reply until they are told that it has arrived."""
 
     @property
     def unanswered(self) -> int:
@@ -52,9 +54,9 @@ class OpenRequestGroup:
         words = (b"IRONKV", b"SESSION-RUN", self.session, term, self.lane, self.number, self.count)
         return hiredis.pack_command(words)  # type: ignore[arg-type, no-any-return]
 
-    def resume_request(self) -> Args:
-        """Return the request that stops the group for good, and whose reply lists the kept replies."""
-        return [b"IRONKV", b"SESSION-RESUME", self.session, b"%d" % self.lane, b"%d" % self.number]
+    def request(self, name: bytes) -> Args:
+        """Return the subcommand `name` of IRONKV for this group, such as SESSION-RESUME."""
+        return [b"IRONKV", name, self.session, b"%d" % self.lane, b"%d" % self.number]
 
 
 class ProxySession:
@@ -133,6 +135,11 @@ class ProxySession:
             self._retry_at = 0.0
 
     # -- request groups
+
+    @property
+    def has_open_groups(self) -> bool:
+        """Whether any write may have taken effect, and still needs this proxy to answer or return it."""
+        return bool(self.id) and len(self._free_lanes) < self._lanes_used
 
     def begin_group(self, count: int) -> OpenRequestGroup:
         """Start a group of `count` requests. Without a session or a free lane, its replies are not stored."""

@@ -42,7 +42,7 @@ CONNECT_S: Final = 5.0
 DRAIN_S: Final = 5.0
 """Maximum seconds that a stopping proxy waits for the replies in flight, unless it has a successor."""
 CUT_OFF_S: Final = 300.0
-"""Seconds for which a replaced proxy waits while no node answers it. Its addresses may be out of date."""
+"""Seconds for which a stopping proxy waits while no node answers it. Its addresses may be out of date."""
 GRACE_S: Final = 1.0
 """Seconds for which a proxy with a successor still serves after it has accepted its last connection.
 
@@ -201,7 +201,7 @@ class _TunedClientSocket(ClientSocket):
             self.proxy.network.call_later(GRACE_S, self.wind_down)
 
     def eof_received(self) -> bool:
-        return not self.closing and super().eof_received()
+        return (not self.closing or self.is_probing) and super().eof_received()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._connections.transports.pop(self._transport, None)
@@ -458,6 +458,7 @@ class _ProxyProcess:
         """
         proxy = self._proxy
         transports = self._connections.transports
+        self._stopping.clear()  # from now on, it stands for a further signal
         limit_s = DRAIN_S
         if self._has_successor:
             limit_s = max(DRAIN_S, proxy.options.failover_timeout_s + 1)  # enough for one failover
@@ -465,7 +466,6 @@ class _ProxyProcess:
                 self._stop_http()
             await asyncio.sleep(SETTLE_S)
             if self._successor is not None:
-                self._stopping.clear()  # from now on, it stands for a signal
                 with self._successor:
                     await socket_handover.pass_clients(self._successor, proxy, self._let_go)
             await self._wait(
@@ -477,11 +477,15 @@ class _ProxyProcess:
         last_polls = {shard.tracker: shard.tracker.request_poll() for shard in proxy.shards.all}
 
         def is_drained() -> bool:
-            return not (proxy.clients or any(map(is_delivering, transports)))
+            return not (proxy.clients or self._has_open_writes() or any(map(is_delivering, transports)))
 
         await self._wait(lambda: is_drained() or self._outlasts_outage(), limit_s)
         while self._outlasts_outage():
-            log.warning("staying until the outage ends, to answer %d clients", proxy.waiting_clients())
+            log.warning(
+                "staying until the outage ends, to answer %d clients and to lose no popped job. Another "
+                "signal stops the proxy",
+                proxy.waiting_clients(),
+            )
             await self._wait(lambda: not self._outlasts_outage(), math.inf)
             await self._wait(lambda: is_drained() or self._outlasts_outage(), limit_s)
         if late := [each for each in transports.values() if not each.closing]:
@@ -496,20 +500,27 @@ class _ProxyProcess:
         await asyncio.sleep(self._connections.passed_at + OVERLAP_S - self._network.now())
 
     def _outlasts_outage(self) -> bool:
-        """Return whether this proxy has been replaced, and must stay for requests that wait in an outage.
+        """Return whether this proxy must stay for requests that wait in an outage.
 
-        Their writes may be in the log, and only this proxy's session can get the replies. Without them, each
-        pop would lose a job. The new proxy has the ports, so nobody waits for this process to exit.
+        Their writes may be in the log, and only this proxy's session can get the replies, or return what was
+        popped. A proxy that has been replaced also stays for unsent requests, because nobody waits for it to
+        exit.
         """
-        if self._successor is None or self._stopping.is_set():
-            return False
-        # The new proxy has found a leader. If this one has heard none, the new one serves another cluster.
-        silent_s = min(shard.silent_s for shard in self._proxy.shards.all)
-        if self._proxy.now - silent_s < self._replaced_at - FAILOVER_S:
+        if self._stopping.is_set():
             return False
         shards = [shard for shard in self._proxy.shards.all if shard.is_in_outage]
-        has_hope = any(shard.tracker.nodes() or shard.silent_s < CUT_OFF_S for shard in shards)
-        return has_hope and any(client.awaits_leader for client in self._proxy.clients)
+        shards = [shard for shard in shards if shard.tracker.nodes() or shard.silent_s < CUT_OFF_S]
+        has_open_writes = any(shard.session.has_open_groups for shard in shards)
+        if self._successor is None:
+            return has_open_writes
+        # The new proxy has found a leader. If this one has heard none, the new one serves another cluster.
+        silent_s = min(shard.silent_s for shard in self._proxy.shards.all)
+        if not shards or self._proxy.now - silent_s < self._replaced_at - FAILOVER_S:
+            return False
+        return has_open_writes or any(client.awaits_leader for client in self._proxy.clients)
+
+    def _has_open_writes(self) -> bool:
+        return any(shard.session.has_open_groups or shard.returns for shard in self._proxy.shards.all)
 
     async def _wait(self, condition: Callable[[], bool], limit_s: float) -> bool:
         """Wait until a condition is true, but at most for `limit_s`. Return whether it is true."""

@@ -7,6 +7,8 @@ from ironkv.state.types.values import Structure
 def delete(db: Database, key: bytes) -> bool:
     """Remove a key as DEL does. Return whether it existed and had not expired."""
     if not db.remove(key):
+        if db.is_draft and db.has_pops(key):
+            db.keyspace.counters.changes += 1  # so that a script logs the write
         return False
     if db.keyspace.observers.want_keys:
         db.notify(b"del", key)
@@ -30,5 +32,5 @@ def expire_at_once(db: Database, key: bytes) -> None:
 def remove_empty(db: Database, key: bytes, value: Structure) -> None:
     """Delete the key of a collection if the collection has become empty."""
     if not value:
-        db.remove(key)
+        db.remove(key, is_emptied=True)
         db.publish_event(b"del", key)

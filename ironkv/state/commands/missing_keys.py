@@ -72,6 +72,8 @@ _RULES: Final[dict[str, ReplyRule]] = {
 }
 NAMES: Final = frozenset(_RULES)
 """Names of all commands that this module checks."""
+_DELETIONS: Final = frozenset({"DEL", "UNLINK"})
+"""Commands that keep a popped element from returning, even if the pop has left the key missing."""
 
 
 def are_missing(db: Database, keys: Sequence[bytes]) -> bool:
@@ -87,7 +89,8 @@ def _check(command: Command, reply_to: ReplyRule, db: Database, requests: Sequen
     is_move = command.fills is not None  # without its source, a move does not look at its destination
     replies = []
     for args in requests:
-        if not are_missing(db, args[1:2] if command.has_one_key or is_move else command.key_args(args)):
+        keys = args[1:2] if command.has_one_key or is_move else command.key_args(args)
+        if not are_missing(db, keys) or (command.name in _DELETIONS and any(map(db.has_pops, keys))):
             break
         replies.append(reply_to(args, db.keyspace.now_ms))
     return replies

@@ -12,6 +12,7 @@ The tables
     encoding_limits   the sizes at which a value changes its encoding
     keyspace_events   the value of notify-keyspace-events
     feature_level     which commands and formats all members support during a rolling upgrade
+    popped_keys       the keys of recent blocking pops, whose elements may have to go back
     sessions          stored replies, so that a request that is retried after a failover runs only once
     master_name       the Sentinel master name of a Redis server from which the data was migrated
     refused_scripts   an obsolete table that old snapshots may contain

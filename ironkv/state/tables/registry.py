@@ -7,9 +7,9 @@ and both notify the components that observe the keyspace:
     with keyspace.tables.changing(Tables.users) as users:         # change the contents in place
         users[name] = user
 
-Never change the contents in place without `changing`. The leader runs some commands on a *draft*, a private
-view of the keyspace, before it logs them. A draft shares each table with the real keyspace until `changing`
-copies it. So a direct change would alter the leader's real state before anything is committed.
+The leader runs some commands on a *draft*, a private view of the keyspace, before it logs them. A draft
+shares each table with the real keyspace until `changing` copies it. So on a draft, a change in place without
+`changing` would alter the leader's real state before anything is committed.
 """
 
 from collections.abc import Callable, Container, Iterator, Sequence
@@ -22,6 +22,7 @@ from ironkv.state.tables.feature_level import FeatureLevelTable
 from ironkv.state.tables.keyspace_events import KeyspaceEventsTable
 from ironkv.state.tables.libraries import LibrariesTable
 from ironkv.state.tables.master_name import MasterNameTable
+from ironkv.state.tables.popped_keys import PoppedKeysTable
 from ironkv.state.tables.refused_scripts import RefusedScriptsTable
 from ironkv.state.tables.scripts import ScriptsTable
 from ironkv.state.tables.sessions import SessionsTable
@@ -45,6 +46,7 @@ class Tables:
     master_name = MasterNameTable(11)
     keyspace_events = KeyspaceEventsTable(13)
     settings_users = SettingsUsersTable(16)
+    popped_keys = PoppedKeysTable(18)
 
     slot_ownership: SlotOwnership | None = None
     upstream: Upstream | None = None
@@ -93,6 +95,11 @@ class Tables:
         yield contents
         if self._on_change is not None:
             self._on_change(table, contents)
+
+    def report(self, table: Table[Any]) -> None:
+        """Report a change in place. This is faster than `changing`, and must not be used on a draft."""
+        if self._on_change is not None:
+            self._on_change(table, vars(self)[table.name])
 
     def flush(self, databases: Container[int]) -> None:
         """Let each table drop what belongs to the databases with these indexes (`Table.after_flush`)."""

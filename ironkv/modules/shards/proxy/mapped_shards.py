@@ -67,14 +67,14 @@ class MappedShards(KnownShards):
             label = b""  # so the nodes send the map again
         for shard in [*self._removed]:
             if not shard.is_used:
-                shard.tracker.close()
+                shard.close()
                 self._removed.remove(shard)
         for shard in [*self.all, *self._removed]:
             shard.tick(now, describe, label)
 
     def close(self) -> None:
         for shard in [*self.all, *self._removed]:
-            shard.tracker.close()
+            shard.close()
 
     # -- following the map
 

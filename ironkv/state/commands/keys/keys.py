@@ -39,7 +39,7 @@ def del_(db: Database, args: Args, now_ms: int) -> Reply:
         return 1 if delete(db, args[1]) else 0
     keys = args[1:]
     if db.is_draft:  # BullMQ names six keys for each job that it removes, and usually one of them exists
-        keys = [key for key in keys if key in db.values[slot_of(key)]]
+        keys = [key for key in keys if key in db.values[slot_of(key)] or db.has_pops(key)]
         db.log_as([args[0], *keys])
     return sum(delete(db, key) for key in keys)
 

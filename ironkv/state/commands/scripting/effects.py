@@ -44,6 +44,8 @@ MESSAGE: Final = b"MESSAGE"
 """Name of the effect that publishes a message. Only requests in a session log their messages."""
 SESSION_OPEN: Final = b"SESSION-OPEN"
 SESSION_END: Final = b"SESSION-END"
+POP_RETURNED: Final = b"POP-RETURNED"
+REPLIES_RECEIVED: Final = b"REPLIES-RECEIVED"
 EVICTIONS: Final = (EVICT, EVICT_VOLATILE)
 
 
@@ -106,7 +108,7 @@ def as_redis_commands(items: list[Any]) -> Iterator[Any]:
                 yield [b"FUNCTION", b"FLUSH"]
             for _, text, _ in each[2]:
                 yield [b"FUNCTION", b"LOAD", b"REPLACE", text]
-        elif each[0] in (FEATURE_LEVEL, SESSION_OPEN, SESSION_END):
+        elif each[0] in (FEATURE_LEVEL, SESSION_OPEN, SESSION_END, POP_RETURNED, REPLIES_RECEIVED):
             pass
         elif each[0] == FIRST_USERS:
             for user in map(User.from_plain, each[1]):
@@ -248,6 +250,20 @@ def _end_sessions(db: Database, item: list[Any], now_ms: int) -> Reply:
     return OK
 
 
+def _note_returned(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [POP-RETURNED, number]. The effects in front of it have put that pop's elements back."""
+    if not db.is_draft:
+        with db.keyspace.tables.changing(Tables.popped_keys) as popped_keys:
+            popped_keys.note_returned(item[1])
+    return OK
+
+
+def _release_replies(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [REPLIES-RECEIVED, session, lane, number], which frees large replies. The state is unchanged."""
+    db.keyspace.tables.sessions.large.release((item[1], item[2]), item[3])
+    return OK
+
+
 REDIS_FORMS: Final[dict[bytes, Callable[[list[Any]], list[Any]]]] = {}
 """Functions that return the effects within an effect of another module, by its name."""
 HANDLERS: Final[dict[bytes, Handler]] = {
@@ -261,4 +277,6 @@ HANDLERS: Final[dict[bytes, Handler]] = {
     MESSAGE: _deliver,
     SESSION_OPEN: _open_session,
     SESSION_END: _end_sessions,
+    POP_RETURNED: _note_returned,
+    REPLIES_RECEIVED: _release_replies,
 }

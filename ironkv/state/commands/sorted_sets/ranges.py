@@ -311,6 +311,7 @@ def store(db: Database, key: bytes, scored: list[tuple[bytes, float]], event: by
     """Replace the value at `key` by a sorted set of these members, and return their number."""
     if scored:
         members = unshared([member for member, _ in scored])
+        db.forget_pops(key)
         db.set(key, SortedSet.of(zip(members, [score for _, score in scored], strict=True)))
         db.notify(event, key)
     else:

@@ -1,0 +1,222 @@
+"""Pop delivery: an element that provably has not reached its client goes back to where it was.
+
+A pop takes a commit, so a worker that is stopped or killed often leaves between its BRPOP and the reply. The
+process that has the worker's connection, which is a proxy, a follower or the leader, then asks the cluster to
+put the element back (`features.returns`).
+
+An element must never return if the client may have read it. Its job would run twice, or a semaphore would get
+a further token. TCP says little about that. A client that has sent EOF may have left, or may be `nc`, which
+still reads. A reset may mean that the client has closed its socket with the reply unread, but Jedis and load
+balancers close every connection with a reset. So only these cases count as proof:
+
+    what happens                                       why the client cannot have the element
+    -----------------------------------------------    -----------------------------------------------------
+    The connection ends, or the client gets an         The end of the reply was never sent.
+    error, before the reply is sent completely.
+
+    The client has sent EOF. It gets only the first    The same. A closed socket answers with a reset. If
+    byte, as a *probe*, and a reset follows.           the byte is acknowledged, the client gets the rest.
+
+    A Unix socket is reset, and the reply was the      Only unread bytes cause that reset.
+    last thing sent.
+
+    A TCP connection is reset soon after the reply,    Its library closes with a reset only if bytes are
+    which was the last thing sent. The client is a     unread, and no relay is in between that could have
+    process on this machine, with a tested library.    passed the reply on.
+
+In every other case, the element stays taken, as in Redis.
+
+The rule covers a blocking pop that is its connection's last request (`may_return`). A pop that does not block
+may be meant to discard, and the later requests of a pipeline may rely on the pop.
+"""
+
+from collections.abc import Callable
+from math import inf
+from typing import Final, Protocol
+
+from ironkv.state.commands.blocking import MAY_RETURN
+from ironkv.state.commands.table import Command
+
+RELAY_S: Final = 0.05
+"""Minimum seconds between a probe and the rest. A relay acknowledges the probe before it tries its client."""
+LOOK_FIRST_S: Final = 0.005
+LOOK_MAX_S: Final = 0.5
+"""Seconds between two looks at a probe. The time doubles from the first value to the second."""
+RESET_WITHIN_S: Final = 10.0
+"""Seconds after a reply in which a TCP reset counts. Later, a firewall may be answering a keepalive probe."""
+PROGRAM_OF_LIBRARY: Final = frozendict({b"redis-py": "python"})
+"""The program that runs each library which is tested to close normally, by its CLIENT SETINFO name."""
+
+type ConfirmProgram = Callable[[str, Callable[[], None]], None]
+"""Calls the function later if the client is a process of this program, on this machine, and no relay."""
+
+
+def may_return(command: Command | None, *, is_last_request: bool, wants_reply: bool) -> bool:
+    """Return whether the rule covers a request outside of a transaction.
+
+    `wants_reply` is False if CLIENT REPLY drops the reply.
+    """
+    return command is not None and MAY_RETURN in command.own_traits and is_last_request and wants_reply
+
+
+def has_elements(wire: bytes) -> bool:
+    """Return whether this beginning of a blocking pop's reply is neither null nor an error."""
+    return wire.startswith((b"*2", b"*3"))
+
+
+class TakenPop(Protocol):
+    """A pop that may have taken elements. Exactly one of its methods is called, once."""
+
+    def put_back(self) -> None:
+        """Have the elements returned to their key."""
+
+    def leave_taken(self) -> None:
+        """Free what `put_back` would have needed."""
+
+
+class PopReceiver(Protocol):
+    """What a delivery needs of the client's connection."""
+
+    def has_input_ended(self) -> bool:
+        """Return whether the client's EOF or reset has arrived, even if it is not read yet."""
+
+    def has_accepted_output(self) -> bool | None:
+        """Return True if all output is acknowledged, False if the connection is broken, and else None."""
+
+    def end_probe(self, rest: bytes) -> None:
+        """Send the output that `PopDelivery.outgoing` has held back. The connection may be closed now."""
+
+
+class PopDelivery:
+    """Follows the reply to one connection's latest pop, until the element is delivered or put back."""
+
+    __slots__ = (
+        "_call_later",
+        "_held",
+        "_now",
+        "_pop",
+        "_receiver",
+        "_sent_at",
+        "_trusts_reset_s",
+        "_unsent",
+    )
+
+    def __init__(
+        self,
+        receiver: PopReceiver,
+        now: Callable[[], float],
+        call_later: Callable[[float, Callable[[], None]], object],
+    ) -> None:
+        """Prepare for the pops of one connection. `now` returns seconds, and may be a coarse clock."""
+        self._receiver: PopReceiver | None = receiver
+        self._now = now
+        self._call_later = call_later
+        self._trusts_reset_s = 0.0
+        """Seconds after a reply in which a reset proves that the reply was unread."""
+        self._pop: TakenPop | None = None
+        self._unsent = 0
+        """Bytes of output up to the end of the pop's reply that have not passed `outgoing`."""
+        self._sent_at = 0.0
+        self._held: list[bytes] | None = None
+        """Output behind a probe; None if no probe is out."""
+
+    def examine_peer(self, library: bytes, confirm_program: ConfirmProgram, *, is_unix_socket: bool) -> None:
+        """Find out what a reset of this connection proves. `library` is the client's CLIENT SETINFO name."""
+        if is_unix_socket:
+            self._trusts_reset_s = inf
+        elif (program := PROGRAM_OF_LIBRARY.get(library.partition(b"(")[0])) is not None:
+            confirm_program(program, self._trust_prompt_reset)
+
+    def _trust_prompt_reset(self) -> None:
+        self._trusts_reset_s = RESET_WITHIN_S
+
+    @property
+    def is_probing(self) -> bool:
+        """Whether output is held back. The connection must stay open until `PopReceiver.end_probe`."""
+        return self._held is not None
+
+    def begin(self, pop: TakenPop, unsent: int) -> None:
+        """Follow a pop whose reply ends with the last of the next `unsent` bytes of output."""
+        self.leave_taken()
+        self._pop = pop
+        self._unsent = unsent
+        if not unsent:
+            self.leave_taken()
+        elif self._receiver is None:
+            self._put_back()
+
+    def outgoing(self, data: bytes) -> bytes:
+        """Return what to write of the next output. Call this directly before each write to the socket."""
+        if self._pop is None:
+            return data
+        if self._held is not None:
+            self._held.append(data)
+            return b""
+        if len(data) < self._unsent:
+            self._unsent -= len(data)
+            return data
+        assert self._receiver is not None
+        if self._unsent > 1 and self._receiver.has_input_ended():
+            self._held = [data[1:]]
+            self._look_later(self._held, 0.0, 0.0)
+            return data[:1]
+        if self._trusts_reset_s and len(data) == self._unsent:
+            self._unsent = 0
+            self._sent_at = self._now()
+        else:
+            self.leave_taken()
+        return data
+
+    def leave_taken(self) -> None:
+        """End the delivery without a return, for example because the client has sent another request."""
+        pop = self._pop
+        if pop is not None:
+            self._pop = None
+            pop.leave_taken()
+            if self._held is not None:
+                self._end_probe(b"".join(self._held))
+
+    def on_closing(self) -> None:
+        """Note that either side has begun to close. If the reply was sent, a later reset proves nothing."""
+        if not self._unsent:
+            self.leave_taken()
+
+    def on_close(self, error: Exception | None) -> None:
+        """Note that nothing more can be sent. `error` is what has ended the connection, if anything."""
+        if self._pop is not None:
+            is_unread = (
+                isinstance(error, ConnectionResetError) and self._now() - self._sent_at < self._trusts_reset_s
+            )
+            if self._unsent or is_unread:
+                self._put_back()
+            else:
+                self.leave_taken()
+        self._receiver = None
+
+    def _put_back(self) -> None:
+        pop = self._pop
+        assert pop is not None
+        self._pop = None
+        pop.put_back()
+        if self._held is not None:
+            self._end_probe(b"")
+
+    def _look_later(self, held: list[bytes], waited_s: float, delay_s: float) -> None:
+        self._call_later(delay_s, lambda: self._look(held, waited_s + delay_s))
+
+    def _look(self, held: list[bytes], waited_s: float) -> None:
+        """See what has become of the probe in front of `held`."""
+        if held is not self._held or self._receiver is None:
+            return
+        has_accepted = self._receiver.has_accepted_output()
+        if has_accepted is False:
+            self._put_back()
+        elif has_accepted and waited_s >= RELAY_S:
+            self.leave_taken()
+        else:
+            self._look_later(held, waited_s, min(max(waited_s / 2, LOOK_FIRST_S), LOOK_MAX_S))
+
+    def _end_probe(self, rest: bytes) -> None:
+        self._held = None
+        assert self._receiver is not None
+        self._receiver.end_probe(rest)

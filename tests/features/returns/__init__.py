@@ -1,0 +1,1 @@
+"""Pops that return, receivers that are silent, and large replies of pops."""
