@@ -22,7 +22,9 @@ from ironkv.system import clock
 READS_PER_STEP: Final = 100
 """Lines or links that a search reads before the event loop gets a turn."""
 CPU_SHARE: Final = 0.01
-"""Share of the time that searches may take. Each is followed by a pause of the according length."""
+"""Share of a core that searches may take in the long run."""
+BURST_S: Final = 0.2
+"""CPU time that searches may take beyond that share before they must pause."""
 WAITING_MAX: Final = 1_000
 """Number of waiting questions from which further ones are dropped."""
 _LISTEN: Final = "0A"
@@ -45,6 +47,8 @@ class PeerProcesses:
         self._waiting: dict[_Ends, _Inquiry] = {}
         self._is_busy = False
         """Whether a search is running, or the pause after it."""
+        self._paid_at_s = 0.0
+        """Time by which `CPU_SHARE` has paid for all searches so far."""
 
     def ask(self, transport: asyncio.BaseTransport, program: str, confirm: Callable[[], None]) -> None:
         """Call `confirm` later if the peer's executable begins with `program`, and accepts no connections."""
@@ -61,16 +65,17 @@ class PeerProcesses:
         if self._waiting:
             search = _search(self._waiting)
             self._waiting = {}
-            self._call_later(0, lambda: self._step(search, 0))
+            self._call_later(0, lambda: self._step(search))
 
-    def _step(self, search: Iterator[None], took_ns: int) -> None:
-        began_ns = clock.stopwatch_ns()
+    def _step(self, search: Iterator[None]) -> None:
+        began_s = clock.cpu_s()
         is_done = len([*islice(search, READS_PER_STEP)]) < READS_PER_STEP
-        took_ns += clock.stopwatch_ns() - began_ns
+        now_s = clock.boot_s()
+        self._paid_at_s = max(self._paid_at_s, now_s) + (clock.cpu_s() - began_s) / CPU_SHARE
         if is_done:
-            self._call_later(took_ns / 1e9 / CPU_SHARE, self._begin)
+            self._call_later(max(self._paid_at_s - now_s - BURST_S / CPU_SHARE, 0), self._begin)
         else:
-            self._call_later(0, lambda: self._step(search, took_ns))
+            self._call_later(0, lambda: self._step(search))
 
 
 def _spelled(host: str, port: int) -> str:

@@ -8,7 +8,7 @@ from typing import Any, Final
 from ironkv.modules.migration.commands.follow import SOURCE
 from ironkv.raft.messages import Entry, EntryKind
 from ironkv.resp.replies import NULL_ARRAY
-from ironkv.state.commands.scripting.effects import EFFECTS
+from ironkv.state.commands.scripting.effects import EFFECTS, POP_RETURNED
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
 from tests.serial.operations import MARK_KEY, Kind, Operation, Outcome, shown
@@ -18,7 +18,7 @@ from tests.sim.checks import must
 WITHOUT_KEYS: Final = frozenset(
     {b"ACL", b"FUNCTION", b"SCRIPT", b"SCRIPT-TEXT", b"LIBRARIES", b"FEATURE-LEVEL", b"FIRST-USERS", SOURCE}
     | {b"SETTINGS-USERS"}
-    | {b"SESSION-OPEN", b"SESSION-END", b"MESSAGE"}
+    | {b"SESSION-OPEN", b"SESSION-END", b"MESSAGE", b"REPLIES-RECEIVED"}
 )
 """Commands and effects that change no key, so that they may come from others than the recorded clients."""
 
@@ -40,6 +40,13 @@ class Logged:
         row = row_of(self.item) if self.item else None
         return row is not None and row.blocks and (row.name != "XREADGROUP" or b"BLOCK" in self.item)
 
+    @property
+    def is_return(self) -> bool:
+        """Whether it puts back what an attempt has taken."""
+        return self.item[:1] == [EFFECTS] and any(
+            each[:1] == [POP_RETURNED] for each in self.item[1][-1:] if isinstance(each, list)
+        )
+
 
 def match(entries: Iterable[Entry], operations: list[Operation]) -> list[tuple[int, Logged]]:
     """Return the items of the log with their databases. Raises Violation for a write that nobody has sent."""
@@ -51,7 +58,7 @@ def match(entries: Iterable[Entry], operations: list[Operation]) -> list[tuple[i
             sent[words_of(operation.args)].append(operation)
     logged: defaultdict[Words, list[Logged]] = defaultdict(list)
     for _, each in log:
-        if not each.item or each.is_attempt:
+        if not each.item or each.is_attempt or each.is_return:
             continue
         if (pop := _lone_pop(each.item)) is not None:
             logged[words_of(pop)].append(each)

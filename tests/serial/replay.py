@@ -22,7 +22,7 @@ import hiredis
 from ironkv.admin.client.connection import encode
 from ironkv.raft.messages import Entry
 from tests.serial import models
-from tests.serial.grammar import DATABASES, Args, Soon
+from tests.serial.grammar import DATABASES, FAR_MS, Args, Soon
 from tests.serial.matching import Logged, match
 from tests.serial.migration import Migration
 from tests.serial.operations import LIBRARY, SCRIPT, Kind, Operation, Outcome, Session, shown
@@ -35,6 +35,8 @@ SCRATCH: Final = 9
 """Database in which Redis tries a write that is not in the log."""
 AHEAD_MS: Final = 86_400_000
 """Time by which short deadlines lie in Redis's future. So only `EXPIRE` removes their keys."""
+SOON_MS: Final = 60_000
+"""Time within which a deadline counts as short. All others lie hours ahead."""
 EXPIRE: Final = b"""
 local now = tonumber(ARGV[1])
 for db = 0, 1 do
@@ -136,6 +138,8 @@ class Replay:
         """Redis's replies to each operation, by place."""
         self._attempts: dict[int, tuple[bytes, list[Any]]] = {}
         """Name of each attempt of a blocking command and Redis's replies, by place."""
+        self._returns: dict[int, Args] = {}
+        """The push of each return, by place."""
         self._migration = Migration(self._is_empty, lambda: self._redis.send([[b"FLUSHALL"]]))
         self._is_read_only = [False]
         """Whether a migration is under way, by place."""
@@ -175,6 +179,8 @@ class Replay:
         elif step.is_attempt:
             if not self._migration.refuses_commands:
                 self._attempts[place] = step.item[0], redis.send(_at_once(step.item), database)
+        elif step.is_return:
+            self._put_back(place, database, step)
         elif operation is None:
             self._migration.effects(step.item[-1])
         elif step.item[0] == b"IRONKV":
@@ -197,6 +203,21 @@ class Replay:
             self._told[operation][place] = redis.send(
                 commands, operation.session.database, operation.session.proto
             )
+
+    def _put_back(self, place: int, database: int, step: Logged) -> None:
+        """Run a return as the push that it is for other clients."""
+        push, *expiry, _ = step.item[1]
+        if push[1].startswith(b"own:"):
+            return
+        self._returns[place] = push
+        self._redis.send([push], database)
+        for _, key, deadline in expiry:
+            at_ms = int(deadline)
+            if at_ms < step.now_ms + SOON_MS:
+                at_ms = self._for_redis(at_ms)
+            elif at_ms < FAR_MS:  # from a relative time
+                at_ms = self._for_redis(at_ms) - AHEAD_MS
+            self._redis.send([[b"PEXPIREAT", key, b"%d" % at_ms]], database)
 
     def _is_empty(self) -> bool:
         return not any(self._redis.ask([b"DBSIZE"], database=each)[0] for each in DATABASES)
@@ -258,6 +279,14 @@ class Replay:
                 unknown[name] -= count
                 must(count >= 0, f"{name.decode()} has returned {element} more often than the log takes it")
                 must(unknown[name] >= 0, f"{name.decode()} has taken {element}, and no client got it")
+        # Only what no client got may go back, and only once.
+        unreceived = Counter[tuple[str, ...]]()
+        for (_, element), count in taken.items():
+            unreceived[tuple(sorted(str(element).split()))] += count
+        for place, push in self._returns.items():
+            words = tuple(sorted(str(_element([push[1], *push[3 if push[0] == b"ZADD" else 2 :]])).split()))
+            unreceived[words] -= 1
+            must(unreceived[words] >= 0, f"{self._name(place)} puts back what a client may have: {push}")
 
     def _check_order(self) -> int:
         """Give each operation the first place that fits, in the order of the requests."""

@@ -477,7 +477,7 @@ class _ProxyProcess:
         last_polls = {shard.tracker: shard.tracker.request_poll() for shard in proxy.shards.all}
 
         def is_drained() -> bool:
-            return not (proxy.clients or self._has_open_writes() or any(map(is_delivering, transports)))
+            return not (proxy.clients or proxy.has_open_writes or any(map(is_delivering, transports)))
 
         await self._wait(lambda: is_drained() or self._outlasts_outage(), limit_s)
         while self._outlasts_outage():
@@ -518,9 +518,6 @@ class _ProxyProcess:
         if not shards or self._proxy.now - silent_s < self._replaced_at - FAILOVER_S:
             return False
         return has_open_writes or any(client.awaits_leader for client in self._proxy.clients)
-
-    def _has_open_writes(self) -> bool:
-        return any(shard.session.has_open_groups or shard.returns for shard in self._proxy.shards.all)
 
     async def _wait(self, condition: Callable[[], bool], limit_s: float) -> bool:
         """Wait until a condition is true, but at most for `limit_s`. Return whether it is true."""

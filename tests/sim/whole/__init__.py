@@ -43,6 +43,7 @@ simulated:
     proxies     a proxy, whose clients demand that each request takes effect exactly once
     marked      requests that crash or stall whichever node runs them, and the count of the leaders they cost
     workers     clients that leave during a blocking command, which must not be sent again then
+    leaving_workers  clients that take unique jobs and leave at any moment, so that the jobs must return once
     replacements  a new proxy takes over the clients of the old one
     refusals    the check that only a request which has met two lost leaders is refused for that reason
     intruder    a user who may only read, and attacks the sessions of the proxy and the followers

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 import hiredis
 
 from ironkv.server.connection import Connection
+from ironkv.system.hangup import has_accepted_output
 from tests.serial.operations import shown
 from tests.sim.checks import must
 from tests.sim.whole.history import Op
@@ -94,6 +95,9 @@ class Wire(Transport):
         if not self._is_lost:
             self._is_lost = True
             self.protocol.connection_lost(None)
+
+
+has_accepted_output.register(Wire, lambda wire: not (wire.closed or wire._is_lost))
 
 
 class Request:

@@ -181,6 +181,8 @@ class History:
             case "push":
                 pushed = (*(state or ()), op.value)
                 return pushed if reply is UNKNOWN or reply == len(pushed) else WRONG
+            case "put back":
+                return (op.value, *(state or ()))
             case "pop":
                 first = state[0] if state else None
                 return (

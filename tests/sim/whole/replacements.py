@@ -77,11 +77,17 @@ class Replacements:
         elif handover.is_over:
             handover.end()
             self._old.drain()
-            self._world.after(2_000 if self._old.clients else TICK_MS, self._exit)
+            self._world.after(2_000 if self._old.clients else TICK_MS, self._exit_when_settled)
         else:
             if not proxies.proxy.links.has_backlog:
                 handover.call_next()
             self._world.after(TICK_MS, partial(self._pass, handover))
+
+    def _exit_when_settled(self) -> None:
+        if self._old.has_open_writes and not self._old.clients:
+            self._world.after(TICK_MS, self._exit_when_settled)
+        else:
+            self._exit()
 
     def _exit(self) -> None:
         assert not self._old.internal_errors.first

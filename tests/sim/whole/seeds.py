@@ -89,3 +89,5 @@ NEVER_REPLACED: Final = frozenset(FAILED[: FAILED.index(160161) + 1])
 """Seeds that failed before the proxy passed its clients to a new one."""
 WITHOUT_MIXED_SUBSCRIPTIONS: Final = frozenset(FAILED[: FAILED.index(7193) + 1])
 """Seeds that failed before the listener's pipelines had different requests."""
+WITHOUT_RETURNS: Final = frozenset(FAILED[: FAILED.index(1690152) + 1])
+"""Seeds that failed before runs had `leaving_workers`."""

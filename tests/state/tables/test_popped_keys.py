@@ -1,4 +1,4 @@
-"""The table of popped keys: which pops may return, and its limits. `tests/features/returns` covers its use."""
+"""The table of popped keys: which pops may return, and its limits. `tests.features.returns` has its use."""
 
 from ironkv.state.tables import popped_keys
 from ironkv.state.tables.popped_keys import KEY_BYTES, PoppedKeys
