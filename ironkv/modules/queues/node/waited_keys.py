@@ -13,7 +13,7 @@ from typing import Final
 from ironkv.features.blocking.blocking import Blocking
 from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.blocking.waiter_queue import Interest
-from ironkv.modules.queues.state.libraries import ONE_OFF
+from ironkv.modules.queues.state.libraries.common import ONE_OFF
 from ironkv.modules.queues.state.search import NAME_MAX, queues_of
 from ironkv.modules.queues.state.view import Place
 

@@ -14,7 +14,8 @@ from itertools import compress, islice, takewhile
 from operator import is_not
 from typing import Final
 
-from ironkv.modules.queues.state.libraries import LIBRARIES, find_groups
+from ironkv.modules.queues.state.libraries import LIBRARIES
+from ironkv.modules.queues.state.libraries.plain import find_groups
 from ironkv.modules.queues.state.view import OnOtherShard, Place, View
 from ironkv.state.keyspace.database import keys_between
 from ironkv.state.keyspace.keyspace import Database, Keyspace

@@ -1,0 +1,89 @@
+"""Dramatiq: a list of ids and a hash of messages. `.DQ` has the delayed jobs, and `.XQ` the dead ones."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from ironkv.modules.queues.state.libraries.common import ALIVE_MS, WORKERS_MAX, json_number
+from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
+
+DELAYED_MAX: Final = 100
+"""Maximum delayed jobs of Dramatiq that one sample examines."""
+PREFETCH_STEP: Final = 50
+"""Number of which the limit on a Dramatiq worker's delayed jobs is taken to be a multiple."""
+
+
+def find(view: View, key: bytes) -> Iterator[Place]:
+    path = key.removesuffix(b".msgs").removesuffix(b".DQ").removesuffix(b".XQ")
+    namespace, _, name = path.rpartition(b":")
+    if view.stored(key, b"hash") and view.stored(namespace + b":__heartbeats__", b"zset"):
+        yield Place("Dramatiq", view.database.index, name, namespace + b":")
+
+
+def _dramatiq_processes(view: View, prefix: bytes) -> tuple[list[bytes], list[bytes]]:
+    """Return the processes with a recent heartbeat, and the others. Producers are among them."""
+    beats = view.structure(prefix + b"__heartbeats__", b"zset")
+    if beats is None:
+        return [], []
+    oldest = max(len(beats) - WORKERS_MAX, 0)
+    first = max(beats.below_score(view.now_ms - ALIVE_MS), oldest)
+    return [*beats.members(first, len(beats))], [*beats.members(oldest, first)]
+
+
+def _has_dramatiq_worker(view: View, prefix: bytes, queue: bytes) -> bool:
+    """Return whether a live process holds jobs of a queue."""
+    recent, silent = view.shared(_dramatiq_processes, prefix)
+
+    def holds_jobs(process: bytes) -> bool:
+        return view.has(b"%b__acks__.%b.%b" % (prefix, process, queue))
+
+    delayed = queue.removesuffix(b".DQ") + b".DQ"
+    return any(map(holds_jobs, recent)) or any(
+        holds_jobs(each) and _has_full_prefetch(view, prefix, each, delayed) for each in silent
+    )
+
+
+def _has_full_prefetch(view: View, prefix: bytes, process: bytes, delayed: bytes) -> bool:
+    """Return whether a process may be silent only because it holds as many delayed jobs as it may.
+
+    A worker writes its heartbeat only when it fetches or finishes a job. Its limit is unknown, but is a round
+    number: 1,000 for each thread by default. A live worker would pass on a delayed job as soon as it is due.
+    """
+    key = b"%b__acks__.%b.%b" % (prefix, process, delayed)
+    if not (held := view.length(key, b"set")) or held % PREFETCH_STEP:
+        return False
+    jobs = view.fields(prefix + delayed + b".msgs")
+    etas = (json_number(b"eta", jobs.get(each) or b"") or 0 for each in view.members(key, DELAYED_MAX))
+    return all(eta > view.now_ms - ALIVE_MS for eta in etas)
+
+
+def _due_in_dramatiq(view: View, prefix: bytes, queue: bytes) -> list[bytes]:
+    """Return those of the oldest delayed jobs that are due, unless a worker is there to fetch them."""
+    _, ids = view.next_jobs(prefix + queue, "left", DELAYED_MAX)
+    if not ids or _has_dramatiq_worker(view, prefix, queue):
+        return []
+    jobs = view.fields(prefix + queue + b".msgs")
+    return [each for each in ids if 0 < (json_number(b"eta", jobs.get(each) or b"") or 0) < view.now_ms]
+
+
+def sample(view: View, place: Place) -> Sample | None:
+    if not view.has(place.prefix + b"__heartbeats__"):
+        return None
+    key = place.prefix + place.name
+    length, ids = view.next_jobs(key, "left")
+    due = _due_in_dramatiq(view, place.prefix, place.name + b".DQ")
+    sample = Sample(
+        key,
+        "left",
+        waiting=length + len(due),
+        heads=(fingerprint(ids), fingerprint(due)),
+        delayed=max(view.length(key + b".DQ.msgs", b"hash") - len(due), 0),
+        failed=view.length(key + b".XQ", b"zset"),
+    )
+    if ids:
+        sample.job_bytes = view.bytes_each(key) + view.bytes_each(key + b".msgs")
+    elif due:
+        sample.key = key + b".DQ"
+        sample.job_bytes = view.bytes_each(sample.key) + view.bytes_each(sample.key + b".msgs")
+    if sample.waiting:
+        sample.is_busy = _has_dramatiq_worker(view, place.prefix, place.name)
+    return sample
