@@ -98,8 +98,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ironkv, shard: s2}
             exp_annotations:
-              summary: At its present growth, the backlog of jobs reaches maxmemory within four hours
-              description: "Run `ironkv queues` to see which queue grows. Add workers, queue fewer jobs, or raise maxmemory."
+              summary: The backlog is so large that new jobs are refused, or will be within four hours
+              description: "Run `ironkv doctor` to see which queue it is. Start or add workers, which can drain even a full node. Otherwise queue fewer jobs, or raise maxmemory."
 
   - name: only the clusters whose backups have stopped fire, 26 hours after the newest backup that any node knows
     interval: 5m

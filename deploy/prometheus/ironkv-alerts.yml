@@ -53,8 +53,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "At its present growth, the backlog of jobs reaches maxmemory within four hours"
-          description: "Run `ironkv queues` to see which queue grows. Add workers, queue fewer jobs, or raise maxmemory."
+          summary: "The backlog is so large that new jobs are refused, or will be within four hours"
+          description: "Run `ironkv doctor` to see which queue it is. Start or add workers, which can drain even a full node. Otherwise queue fewer jobs, or raise maxmemory."
       # 26 hours suit a daily backup. The rule is silent if no backup was ever taken. It is also silent for a cluster with
       # an archive, whose irregular snapshots count as backups, and whose failures fire IronKVClusterError.
       # With shards, the oldest shard counts: a backup that fails on one shard has usually read all the other shards.

@@ -15,6 +15,7 @@ Read the files in this order:
     writes          the executor of writes
     noops           answers a write that changes nothing like a read
     admission       the leader's check that a write is within the limits of memory and CPU time
+    triage          the order in which a leader that is nearly full refuses jobs and other data
     dry_runs        measures a costly write on a private view of the data before the write is logged
     shortcut        the fast path for GETs, for empty pops, and for pipelines of one write command
     server          builds and holds all of these components

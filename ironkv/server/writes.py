@@ -26,6 +26,7 @@ from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.noops import Noops
 from ironkv.server.reads import Reads
 from ironkv.server.states import Executor
+from ironkv.server.triage import HeldFetch
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command, find
@@ -148,6 +149,9 @@ class Writes:
                 return False
             if isinstance(verdict, ReplyError | Invalid):
                 self._refuse(client, command, args, verdict)
+                return True
+            if type(verdict) is HeldFetch:
+                client.wait_for(self.admission.triage.delayed_reply(verdict))
                 return True
         if instead is not None and instead(client, command, args):
             return True

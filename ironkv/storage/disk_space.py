@@ -198,6 +198,19 @@ class DiskUsage(NamedTuple):
         return self.free + files - self.reserve
 
     @property
+    def used(self) -> int:
+        """What counts against `disk.quota`."""
+        return self.journal_used + self.snapshots_used
+
+    @property
+    def for_deletes(self) -> int:
+        """Free bytes that the reserve requires.
+
+        The journal's free pages cannot replace the whole reserve: large records need adjacent ones.
+        """
+        return max(self.reserve - self.journal_free, self.reserve // 8)
+
+    @property
     def journal_share(self) -> int:
         return max(0, int(self.space * JOURNAL_SHARE))
 
@@ -278,6 +291,10 @@ class DiskSpace:
         """Bytes of this file system that are kept free."""
         space = _space(self._path)
         return min(self._reserve, int(space.f_blocks * space.f_frsize * RESERVE_SHARE))
+
+    @property
+    def quota(self) -> int:
+        return self._quota
 
     @property
     def free(self) -> int:
@@ -372,6 +389,9 @@ class DiskSpace:
             and not 0 < self._quota < used * AGAIN
         )
 
+    def is_map_full(self, usage: DiskUsage) -> bool:
+        return usage.journal_used >= self._map_size * MAP_SHARE
+
     def shortage(self, usage: DiskUsage, *, refusing: bool) -> str | None:
         """Return the reason why the node must reject commands that add data, or None if it need not.
 
@@ -379,20 +399,18 @@ class DiskSpace:
         them again, so that it does not switch back and forth. The text says how much space to free, including
         that extra.
         """
-        used = usage.journal_used + usage.snapshots_used
+        used = usage.used
         if self._quota and used >= (self._quota / AGAIN if refusing else self._quota):
             return (
                 f"the quota of {_mib(self._quota)} (disk.quota) is used up: "
                 f"{_missing(used * AGAIN - self._quota)}"
             )
-        if usage.journal_used >= self._map_size * MAP_SHARE:
+        if self.is_map_full(usage):
             return (
                 f"the journal has nearly reached its map size of {_mib(self._map_size)} (journal.map_size, "
                 "the size limit of the Raft log on disk)"
             )
-        # The journal's free pages cannot replace the whole reserve: large records need adjacent ones.
-        for_deletes = max(usage.reserve - usage.journal_free, usage.reserve // 8)
-        missing = max(for_deletes - usage.free, -usage.spare)
+        missing = max(usage.for_deletes - usage.free, -usage.spare)
         margin = usage.reserve * (AGAIN - 1)
         if missing <= (-margin if refusing else 0):
             return None

@@ -10,6 +10,7 @@ from ironkv.features.memory import machine_memory
 from ironkv.server.admission import Headroom
 from ironkv.state.import_limit import import_limit
 from ironkv.state.keyspace.size_count import EMPTY_BYTES
+from ironkv.system.fill import FULL, NEARLY_EXHAUSTED, NEARLY_FULL
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
@@ -29,6 +30,8 @@ AMPLE_MIN: Final = 256 << 20
 """Minimum bytes that writes may take from the machine for `Headroom.is_ample` to be true."""
 UNNOTICED_MIN: Final = 1 << 20
 """Bytes of writes after which a leader that is close to `maxmemory` checks its memory again."""
+UNNOTICED_SHARE: Final = 0.02
+"""Fraction of a small `maxmemory` by which writes may enter its last tenth before the leader notices."""
 
 
 def margin_of(limit: int) -> int:
@@ -43,7 +46,8 @@ class WriteHeadroom:
         self._settings = settings
         self._keyspace = keyspace
         self._free = free
-        self._limit = self._base = 0
+        self._limit: int | None = None
+        self._base = 0
         """The last seen `limits.maxmemory`, and the memory use in bytes from which the margin is counted.
 
         The margin normally starts at the limit. If an operator sets the limit below the memory that is
@@ -57,21 +61,41 @@ class WriteHeadroom:
         machine = self._free.for_writes()
         table = self._free.for_table()
         if not limit:
-            self._limit = 0
             return Headroom(machine_memory.UNLIMITED, machine, table, machine_memory.UNLIMITED, 0)
         used = self._keyspace.settled_bytes()
-        if limit != self._limit:
-            self._base = max(limit, used)
-        else:  # under the same limit, the base only falls
-            self._base = max(limit, min(used, self._base))
-        self._limit = limit
-        data = self._base + margin_of(limit) - used
+        data = self._margin_begins(used) + margin_of(limit) - used
         # A dry run aborts a write once the process has grown by `machine` bytes. If that is less than `data`,
         # the write cannot exceed `maxmemory` and its margin either.
         is_ample = AMPLE_MIN <= machine <= data
         if evicts:
             return Headroom(data, machine, table, data, used - EMPTY_BYTES, is_ample)
-        return Headroom(data, machine, table, max(limit - used, UNNOTICED_MIN), 0, is_ample)
+        until_recheck = max(limit - used, UNNOTICED_MIN)
+        if (until_short := int(limit * NEARLY_FULL) - used) > 0:
+            until_recheck = max(until_short, min(UNNOTICED_MIN, int(limit * UNNOTICED_SHARE)))
+        return Headroom(data, machine, table, until_recheck, 0, is_ample)
+
+    def fill(self) -> float:
+        """Return the data's size on the scale of `system.fill`; 0 without a limit."""
+        limit = self._settings.limits.maxmemory
+        used = self._keyspace.size_bytes()
+        base = self._margin_begins(used)
+        if not limit:
+            return 0.0
+        return used / limit if used <= limit else FULL + max(used - base, 0) / margin_of(limit)
+
+    def _margin_begins(self, used: int) -> int:
+        """Update and return `_base`."""
+        limit = self._settings.limits.maxmemory
+        if limit != self._limit:
+            used = self._keyspace.settled_bytes()
+        if self._limit is None and used < limit + margin_of(limit) * (NEARLY_EXHAUSTED - FULL):
+            self._base = limit  # workers may have used the margin, and a restart must not grant another one
+        elif limit != self._limit:
+            self._base = max(limit, used)
+        else:  # under the same limit, the base only falls
+            self._base = max(limit, min(used, self._base))
+        self._limit = limit
+        return self._base
 
     def headroom_for_import(self, *, is_frozen: bool, unevictable: int | None) -> int:
         """Return how many bytes a slot move from another shard may still add. The result may be negative.

@@ -256,7 +256,7 @@ class Runner:
         scheduler = self._group.scheduler
         self.limit_lua()
         busy = self.running = BusyScript(call.command, call.request)
-        context = busy.context = self._context(call, busy.poll, busy.calls)
+        context = busy.context = self._context(call, database, busy.poll, busy.calls)
         context.is_in_thread = True
         busy.process_bytes = self._admission.process_bytes()
         db = draft.database(database)
@@ -333,7 +333,7 @@ class Runner:
         """Run a request on the event loop. Raises TakesLong and ExpiryNotLogged."""
         calls = len(self._command_stats.commands)
         failures = len(self._command_stats.failed)
-        context = self._context(call, self._poll_slice, self._command_stats)
+        context = self._context(call, db.index, self._poll_slice, self._command_stats)
         if not self._has_room_for_arguments(call):
             return ScriptResult(self, call, _refusal(call, MACHINE_IS_FULL.as_reply()), context, None)
         began_ns = clock.stopwatch_ns()
@@ -364,13 +364,17 @@ class Runner:
         if self.is_overdue:
             raise TakesLong
 
-    def _context(self, call: ScriptCall, poll: Callable[[], None], calls: CallStats) -> Context:
+    def _context(self, call: ScriptCall, index: int, poll: Callable[[], None], calls: CallStats) -> Context:
         admission = self._admission
         now_s = clock.stopwatch_s()
         if now_s >= self._limited_until_s:
             self.limit_lua()
         context = Context(calls, poll, now_s + redis_call.POLL_S, self.lua)
         context.space_error = admission.recheck_space_error()
+        if context.space_error is not None and admission.triage.spares(
+            call.client.id, _writes_of(call), index
+        ):
+            context.space_error = None
         context.env = self
         context.client = call.client
         context.meter = admission.new_meter(call.promised, take_interruption)
@@ -579,6 +583,14 @@ class Runner:
                 timer.count(client.id, command, (clock.cpu_s() - began_s) / slowdown)
 
         return self._run_read(timed, is_long)
+
+
+def _writes_of(call: ScriptCall) -> list[tuple[Command, Args]]:
+    """Return the writes of a call; none for a transaction that changes its database."""
+    if not isinstance(call.original, Transaction):
+        return [(call.command, call.original)]
+    parts = call.original.parts
+    return [] if int in map(type, parts) else [(find(part), part) for part in parts if type(part) is list]
 
 
 def _refusal(call: ScriptCall, error: ReplyError) -> ReplyError:

@@ -33,6 +33,7 @@ from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.server.states import Gate, Verdict
+from ironkv.server.triage import HeldFetch
 from ironkv.server.writes import FutureReceiver
 from ironkv.state.commands.arguments import database_index
 from ironkv.state.commands.costs.meter import ReadMeter
@@ -145,7 +146,10 @@ class Transactions(Feature):
                 self.group.leading or self.elsewhere.is_provided or runs_at_follower(client, command, args)
             ):
                 return self.server.writes.not_leader(client, command, args)
-            if self._admission.space_error is not None:
+            # Only the whole transaction shows whether it is a worker's, which may use the margin.
+            if self._admission.space_error is not None and not self._admission.triage.concerns(
+                [*queue.commands[-1:], (command, args)], client.db_index
+            ):
                 space_error = self._admission.space_error_for(command)
                 if space_error is not None and (self.group.leading or space_error is OUT_OF_MEMORY):
                     return space_error  # a follower's full disk is no reason: the leader checks its own
@@ -253,10 +257,8 @@ class Transactions(Feature):
                     return False
             except CommandError as error:
                 return self._abort(client, error.as_reply())
-        if self._admission.space_error is not None:
-            for each, _ in queue.commands:
-                if (space_error := self._admission.space_error_for(each)) is not None:
-                    return self._abort(client, space_error)
+        if self._admission.is_short and self._stops_for_lack_of_space(client, queue):
+            return True
         if WRITE not in queue.routes and not (leading and (queue.has_script or client.next_reply_is_kept)):
             return self._read(client, queue)
         if not leading:
@@ -272,6 +274,18 @@ class Transactions(Feature):
             return self._abort(client, refusal)
         self._submit(client, queue)
         return True
+
+    def _stops_for_lack_of_space(self, client: Client, queue: TransactionQueue) -> bool:
+        """Answer EXEC if the memory or the disk is too full for the transaction. Return whether it did so."""
+        admission = self._admission
+        may_hold = client.state(Watching) is not None  # only such a client expects a null reply
+        refusal = admission.refusal_for_space(client, queue.commands, client.db_index, may_hold=may_hold)
+        if isinstance(refusal, HeldFetch):
+            self.discard(client)
+            client.wait_for(admission.triage.delayed_reply(HeldFetch(NULL_ARRAY)))
+        elif refusal is not None:
+            self._abort(client, refusal)
+        return refusal is not None
 
     def _follow_objection(self, client: Client, args: Args, gate: Gate, verdict: Verdict) -> bool:
         """Apply a gate's verdict on a queued command to the whole EXEC. Return False if EXEC must wait."""

@@ -1,4 +1,4 @@
-"""Health checks of queues: warn if a queue is stuck, or if the backlogs are about to fill the memory.
+"""Health checks of queues: warn if a queue is stuck, or if the backlogs leave no space for new jobs.
 
 Both are problems of the application. So they are warnings, which fail no probe and stop no rolling restart.
 """
@@ -12,7 +12,10 @@ import msgspec
 from ironkv.admin.diagnosis.findings import Finding, fine, warning
 from ironkv.admin.diagnosis.health_checks import HealthChecks
 from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
+from ironkv.modules.queues.state.backlog import BACKLOGS_SHARE
+from ironkv.modules.queues.state.libraries import LIBRARIES
 from ironkv.modules.queues.state.table import JobQueue, duration
+from ironkv.system.fill import NEARLY_FULL
 from ironkv.system.units import size
 
 STUCK: Final = "stuck queue"
@@ -51,18 +54,48 @@ def advice_for(queue: JobQueue) -> str:
 
 
 def _filling(leader: NodeStatus) -> Iterator[Finding]:
+    info = leader.info
+    lacks_disk = info.get("queues_refused_for") == "disk" or leader.lacks_disk_space
+    more = "add disk space" if lacks_disk else "raise maxmemory"
+    if held := info.get("queues_held"):
+        library = LIBRARIES.get(info["queues_held_kind"])
+        option = f" ({library.results} in {info['queues_held_kind']})" if library else ""
+        yield warning(
+            FILLING,
+            f"the workers of the queue {held} get no more jobs, because the leader is full, and has used up "
+            "its margin. Usually the results and the finished jobs that the library keeps have filled it. "
+            f"Remove those and keep fewer{option}, or {more}",
+        )._replace(queue=held)
+    elif "queues_refused_for" in info:
+        yield warning(
+            FILLING,
+            f"new jobs for the queue {info['queues_longest']} are refused, because the leader is short of "
+            f"{'disk space' if lacks_disk else 'memory'}, and waiting jobs take "
+            f"{size(leader.number('queues_backlog_bytes'))}. Start or add workers, which can still drain the "
+            f"queue, or {more}",
+        )._replace(queue=info["queues_longest"])
+    elif (left_s := _seconds_until_refused(leader)) is not None and left_s < FULL_WITHIN_S:
+        growth = leader.number("queues_growth_bytes_per_s")
+        yield warning(
+            FILLING,
+            f"the backlog of jobs grows by {size(growth * 3600)} an hour, "
+            f"most of all in the queue {info['queues_fastest']}, so new jobs will be refused in about "
+            f"{duration(left_s)}. Start or add workers, queue fewer jobs, or raise maxmemory",
+        )._replace(queue=info["queues_fastest"])
+
+
+def _seconds_until_refused(leader: NodeStatus) -> int | None:
+    """Return the time until the growing backlogs meet a limit of the memory, or None if they never do."""
     growth = leader.number("queues_growth_bytes_per_s")
     limit = leader.number("maxmemory")
     if growth <= 0 or limit <= 0:
-        return
-    left_s = max(limit - leader.number("used_memory"), 0) // growth
-    if left_s < FULL_WITHIN_S:
-        yield warning(
-            FILLING,
-            f"the backlog of jobs grows by {size(growth * 3600)} an hour, most of all in the queue "
-            f"{leader.info['queues_fastest']}, and reaches maxmemory in about {duration(left_s)}. Add "
-            "workers, queue fewer jobs, or raise maxmemory",
-        )._replace(queue=leader.info["queues_fastest"])
+        return None
+    used = leader.number("used_memory")
+    left = limit - used
+    backlog = leader.number("queues_backlog_bytes")
+    if backlog > 0 and leader.info.get("maxmemory_policy") == "noeviction":
+        left = min(left, int(max(NEARLY_FULL * limit - used, BACKLOGS_SHARE * limit - backlog)))
+    return max(left, 0) // growth
 
 
 def note(info: Mapping[str, str]) -> str:

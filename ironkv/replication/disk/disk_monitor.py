@@ -17,10 +17,12 @@ from collections.abc import Callable
 from typing import Final
 
 from ironkv.errors import OutOfSpace
+from ironkv.replication.disk.disk_fill import DiskFill
 from ironkv.storage.disk_space import GROWTH_MIN, LARGE, DiskSpace, DiskUsage
 from ironkv.storage.journal import Journal
 from ironkv.storage.snapshots.policy import SnapshotPolicy
 from ironkv.storage.snapshots.store import SnapshotStore
+from ironkv.system.fill import EXHAUSTED
 
 log = logging.getLogger(__name__)
 
@@ -63,6 +65,9 @@ class DiskMonitor:
         """Result of the last check."""
         self.lacking: str | None = None
         """Reason why the disk cannot take commands that add data, or None."""
+        self._fill = DiskFill(space)
+        self.fill = 0.0
+        """How full the disk was at the last check (`system.fill`)."""
         self.keeps_for_followers = True
         """Whether the disk has space to keep the journal entries that followers and archives still need."""
         self.is_journal_too_long = False
@@ -209,6 +214,8 @@ class DiskMonitor:
             else:
                 log.error("%s: commands that add data are refused", lacking)
         self.lacking = lacking
+        is_full = lacking is not None
+        self.fill = EXHAUSTED if lacking is FILES_GONE else self._fill.measure(usage, is_full=is_full)
         self.is_journal_too_long = not self.space.for_followers(usage)
         # Trimming frees no space for snapshots, because the journal's file keeps its pages. If only snapshots
         # are short of space, trimming would leave a gap in a working archive for nothing.

@@ -6,12 +6,16 @@ import msgspec
 from msgspec.structs import asdict
 
 from ironkv.modules.queues.checks import advice_for
-from ironkv.modules.queues.node.watch import QueueWatch
+from ironkv.modules.queues.node.drain import Drain
+from ironkv.modules.queues.node.watch import QueueWatch, SampledQueues
+from ironkv.modules.queues.state.backlog import has_backlog, is_long
 from ironkv.modules.queues.state.table import QueueTable
+from ironkv.modules.queues.state.tracking import title_of
 from ironkv.node.features import Features
 from ironkv.node.module_part import ModulePart, ModuleParts
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
+from ironkv.system.fill import FULL, NEARLY_FULL
 
 FINDINGS_MAX: Final = 5
 METRICS_MAX: Final = 100
@@ -22,9 +26,10 @@ CONSOLE_MAX: Final = 200
 class QueueReports(Feature):
     """The fields of INFO."""
 
-    def __init__(self, server: Server, watch: QueueWatch) -> None:
+    def __init__(self, server: Server, watch: QueueWatch, drain: Drain) -> None:
         super().__init__(server)
         self._watch = watch
+        self._drain = drain
 
     @reports("queues")
     def _table(self) -> Fields:
@@ -48,8 +53,23 @@ class QueueReports(Feature):
         yield "queues_growth_bytes_per_s", sampled.growth_bytes_per_s
         if sampled.fastest:
             yield "queues_fastest", sampled.fastest
+        yield from self._shortage(sampled)
         for number, each in enumerate(sampled.queues[: min(sampled.stuck, FINDINGS_MAX)]):
             yield f"queues_stuck{number}", msgspec.json.encode(each.row).decode()
+
+    def _shortage(self, sampled: SampledQueues) -> Fields:
+        """Report what the backlogs have to do with a lack of memory or disk space."""
+        yield "queues_backlog_bytes", sampled.backlog_bytes
+        scarcity = self.server.admission.triage.scarcity
+        # A follower does not judge its memory, but the doctor advises about it, too.
+        capacity = scarcity.capacity if scarcity.fill >= NEARLY_FULL else self.keyspace.size_bytes()
+        if has_backlog(sampled.backlog_bytes, capacity) and is_long(sampled.longest_bytes, capacity):
+            yield "queues_longest", sampled.longest
+            if scarcity.fill >= NEARLY_FULL:
+                yield "queues_refused_for", "disk" if scarcity.is_disk else "memory"
+        if scarcity.fill >= FULL and (stalled := self._drain.turns.stalled) is not None:
+            yield "queues_held", title_of(stalled) if stalled.name else sampled.longest
+            yield "queues_held_kind", stalled.kind
 
 
 class QueuesPart(ModulePart):
@@ -57,7 +77,9 @@ class QueuesPart(ModulePart):
 
     def __init__(self, server: Server, features: Features, earlier: ModuleParts) -> None:
         self.watch = QueueWatch(server, features.blocking, features.pubsub.counts)
-        self.reports = QueueReports(server, self.watch)
+        self.drain = Drain(self.watch)
+        server.admission.triage.rule.provide(self.drain)
+        self.reports = QueueReports(server, self.watch, self.drain)
 
     def stats(self) -> dict[str, Any]:
         """Return the totals. Only a leader has them, so that a sum over all nodes counts each shard once."""

@@ -17,6 +17,7 @@ from ironkv.features.pubsub.subscriber_counts import SubscriberCounts
 from ironkv.features.pubsub.subscriptions import SubscriptionKind
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.modules.queues.node.waited_keys import WaitedKeys
+from ironkv.modules.queues.state.backlog import backlog_of
 from ironkv.modules.queues.state.search import QueueSearch
 from ironkv.modules.queues.state.table import urgency
 from ironkv.modules.queues.state.tracking import PERIOD_MS, TrackedQueue, extended, period_ends, track
@@ -57,6 +58,11 @@ class SampledQueues(msgspec.Struct):
     """Title of the queue whose memory grows fastest."""
     memory: list[int | None] = []
     """Bytes of all keys at the last round of each minute, oldest first."""
+    backlog_bytes: int = 0
+    """Memory of the waiting and delayed jobs of all libraries."""
+    longest: str = ""
+    longest_bytes: int = 0
+    """Title and memory of the queue that has most of these."""
 
 
 _unpack_sampled: Final = unpacker_of(SampledQueues)
@@ -202,6 +208,11 @@ class QueueWatch(Feature):
             result.queues.append(queue)
             result.waiting += row.waiting or 0
             result.stuck += row.state == "stuck"
+            backlog = backlog_of(view, place)
+            result.backlog_bytes += backlog
+            if backlog > result.longest_bytes:
+                result.longest_bytes = backlog
+                result.longest = row.title
             growth = queue.growth_bytes_per_s()
             result.growth_bytes_per_s += growth
             if growth > fastest:

@@ -2,7 +2,9 @@
 
 table       the result: a row for each queue
 view        read-only access to the keys, and the result of one look at a queue
-libraries   the table of libraries: how each one names its keys
+claims      what a request means for a queue
+libraries   the table of libraries: how each one names its keys, and what it sends
+backlog     the memory of a queue, and when that makes the queue long
 search      goes through all keys, and asks that table about a few of them
 tracking    compares the samples of a queue, and so finds its ages, its state and its growth
 """

@@ -134,6 +134,11 @@ def _sizes(before: TrackedQueue, now_ms: int, sample: Sample) -> list[tuple[int,
     return sizes
 
 
+def title_of(place: Place) -> str:
+    """Return the name of a queue for a message, as in `JobQueue.title`."""
+    return JobQueue(_name_of(place), place.db, place.kind, b"", "left", None).title
+
+
 def _name_of(place: Place) -> str:
     """Return a printable name. It includes an unusual prefix, which tells applications apart."""
     name = place.name if place.prefix == LIBRARIES[place.kind].usual_prefix else place.prefix + place.name

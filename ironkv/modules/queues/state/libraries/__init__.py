@@ -1,20 +1,24 @@
-"""The table of job queue libraries: by which keys each one is recognized, and what its keys tell.
+"""The table of job queue libraries: all that IronKV knows about each one's keys and requests.
 
-To add a library, write a file with two functions, and add a line to `LIBRARIES`:
+To add a library, write a file with these functions, and add a line to `LIBRARIES`:
 
     find     gets a key that contains the library's `marker`, and yields the queues that this key reveals.
              It may also yield None, where the search can pause
     sample   returns the figures of one queue, or None if the queue no longer exists
+    claim    gets a write while the node is nearly full, and says what it means, or returns None for one
+             that is not the library's
+    backlog  estimates the bytes of a queue's waiting and delayed jobs
 
-Any application may own these keys, so both functions must bear any content. They leave out what they are not
-sure of, and their time must not grow with the backlog. tests/modules/queues/test_libraries.py runs the real
-libraries.
+Any application may own these keys, so the functions must bear any content. They leave out what they are not
+sure of, and their time must not grow with the backlog. tests/modules/queues/test_libraries.py and the table
+of applications run the real libraries.
 """
 
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from ironkv.modules.queues.state.libraries import bullmq, celery, dramatiq, plain, rq, sidekiq
+from ironkv.modules.queues.state.claims import Claim, Write
+from ironkv.modules.queues.state.libraries import arq, bullmq, celery, dramatiq, plain, rq, saq, sidekiq
 from ironkv.modules.queues.state.view import Place, Sample, View
 
 
@@ -27,15 +31,30 @@ class QueueLibrary(NamedTuple):
     """Part of the names of the keys for `find`. A line break stands for the end of the name."""
     usual_prefix: bytes = b""
     """Prefix that is left out of a queue's name."""
+    claim: Callable[[View, Write], Claim | None] | None = None
+    backlog: Callable[[View, Place], int] | None = None
+    results: str = ""
+    """The option by which the library keeps fewer finished jobs or results."""
 
 
 LIBRARIES: Final = {
-    "Celery": QueueLibrary(celery.sample, celery.find, celery.BINDING),
-    "RQ": QueueLibrary(rq.sample, rq.find, b"queues\n", b"rq:"),
-    "Dramatiq": QueueLibrary(dramatiq.sample, dramatiq.find, b".msgs\n", b"dramatiq:"),
-    "BullMQ": QueueLibrary(bullmq.sample, bullmq.find, b":meta\n", b"bull:"),
-    "Sidekiq": QueueLibrary(sidekiq.sample, sidekiq.find, b"queues\n"),
+    "Celery": QueueLibrary(
+        celery.sample, celery.find, celery.BINDING, b"", celery.claim, celery.backlog, "task_ignore_result"
+    ),
+    "RQ": QueueLibrary(rq.sample, rq.find, b"queues\n", b"rq:", rq.claim, rq.backlog, "result_ttl"),
+    "Dramatiq": QueueLibrary(
+        dramatiq.sample, dramatiq.find, b".msgs\n", b"dramatiq:", dramatiq.claim, dramatiq.backlog,
+        "result_ttl",
+    ),
+    "BullMQ": QueueLibrary(
+        bullmq.sample, bullmq.find, b":meta\n", b"bull:", bullmq.claim, bullmq.backlog, "removeOnComplete"
+    ),
+    "Sidekiq": QueueLibrary(
+        sidekiq.sample, sidekiq.find, b"queues\n", b"", sidekiq.claim, sidekiq.backlog, "dead_max_jobs"
+    ),
+    "arq": QueueLibrary(arq.sample, arq.find, b"arq:queue", b"", arq.claim, arq.backlog, "keep_result"),
+    "SAQ": QueueLibrary(saq.sample, saq.find, b":incomplete\n", saq.PREFIX, saq.claim, saq.backlog, "ttl"),
     "stream": QueueLibrary(plain.sample_stream),
     "list": QueueLibrary(plain.sample_collection),
     "sorted set": QueueLibrary(plain.sample_collection),
-}
+}  # fmt: skip

@@ -2,20 +2,31 @@
 
 from collections.abc import Iterator
 
-from ironkv.modules.queues.state.libraries.common import WORKERS_MAX, as_number
+from ironkv.modules.queues.state.claims import FINISH, SCRIPT, UPKEEP, WORK, Claim, Step, Write
+from ironkv.modules.queues.state.libraries.common import WORKERS_MAX, as_number, bytes_behind, prefixes_of
 from ironkv.modules.queues.state.table import End
 from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
 from ironkv.state.types.packing import PackedValue
 
 
-def find(view: View, key: bytes) -> Iterator[Place]:
-    prefix, _, name = key.removesuffix(b":meta").rpartition(b":")
-    value = view.stored(key, b"hash")
+def _is_queue(view: View, base: bytes) -> bool:
+    value = view.stored(base + b"meta", b"hash")
     # Most keys that end in `:meta` are not BullMQ's, and unpacking a large one would take long.
-    if prefix and value and len(value) < 32 and not (type(value) is PackedValue and value.is_compressed):
-        meta = view.fields(key)
-        if b"opts.maxLenEvents" in meta or (meta.get(b"version") or b"").startswith(b"bullmq"):
-            yield Place("BullMQ", view.database.index, name, prefix + b":")
+    if not value or len(value) >= 32 or (type(value) is PackedValue and value.is_compressed):
+        return False
+    meta = view.fields(base + b"meta")
+    return b"opts.maxLenEvents" in meta or (meta.get(b"version") or b"").startswith(b"bullmq")
+
+
+def _place_of(view: View, base: bytes) -> Place:
+    prefix, colon, name = base[:-1].rpartition(b":")
+    return Place("BullMQ", view.database.index, name, prefix + colon)
+
+
+def find(view: View, key: bytes) -> Iterator[Place]:
+    base = key.removesuffix(b"meta")
+    if (place := _place_of(view, base)).prefix and _is_queue(view, base):
+        yield place
 
 
 def sample(view: View, place: Place) -> Sample | None:
@@ -69,3 +80,42 @@ def sample(view: View, place: Place) -> Sample | None:
     # Live workers keep setting `stalled-check`. They may be waiting for the end of a rate limit.
     sample.is_busy = locked > 0 or (view.has(base + b"limiter") and view.has(base + b"stalled-check"))
     return sample
+
+
+# -- requests: scripts, which are told apart by their keys, because their texts change with each release
+
+
+def claim(view: View, write: Write) -> Claim | None:
+    if write.name != SCRIPT and not write.key.endswith(b":meta"):
+        return None
+    base = next((each for each in prefixes_of(write.key) if _is_queue(view, each)), None)
+    if base is None:
+        return None
+    if write.name != SCRIPT:
+        return UPKEEP
+    place = _place_of(view, base)
+    keys = [key.removeprefix(base) for key in write.keys]
+    argv = write.argv
+    if b"id" in keys:  # the counter of jobs
+        schedulers = view.structure(base + b"repeat", b"zset") if b"repeat" in keys else None
+        if schedulers and any(each in schedulers for each in argv[:3]):
+            return UPKEEP  # a job scheduler has only one job at a time
+        return Claim(Step.NEW_OR_ADDED, place)
+    if keys[:2] == [b"wait", b"active"] and len(argv) == 3 and argv[0] == base:  # moveToActive
+        has_jobs = any(view.has(base + each) for each in (b"wait", b"prioritized", b"delayed"))
+        is_paused = b"paused" in view.fields(base + b"meta")
+        return Claim(Step.FETCH, place, [0, 0, 0, 0]) if has_jobs and not is_paused else WORK
+    if b"active" in keys and b"stalled" in keys and b"stalled-check" not in keys:
+        # moveToFinished and moveToDelayed can take the next job in the same call.
+        at = 5 if b"completed" in keys or b"failed" in keys else 7
+        if b"limiter" in keys and argv[at : at + 1] == [b"1"]:
+            return Claim(Step.FINISH_AND_FETCH, place, fetch_flag=3 + len(keys) + at)
+        return FINISH
+    return WORK if b"stalled" in keys else UPKEEP
+
+
+def backlog(view: View, place: Place) -> int:
+    base = b"%b%b:" % (place.prefix, place.name)
+    lists = sum(bytes_behind(view, base + each, "left", base) for each in (b"wait", b"paused"))
+    held = (b"prioritized", b"delayed", b"waiting-children")
+    return lists + sum(bytes_behind(view, base + each, "min", base) for each in held)

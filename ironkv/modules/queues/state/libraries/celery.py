@@ -1,10 +1,13 @@
 """Celery: a list for each priority. Taken jobs of all queues are in `unacked`, whether they run or not."""
 
+import re
 from collections.abc import Iterator
 from typing import Final
 
+from ironkv.modules.queues.state.claims import FINISH, PUSHES, UPKEEP, WORK, Claim, Step, Write
 from ironkv.modules.queues.state.libraries.common import ONE_OFF, WORKERS_MAX
 from ironkv.modules.queues.state.view import EDGE_BYTES, Place, Sample, View, fingerprint
+from ironkv.resp.replies import NULL_ARRAY
 
 BINDING: Final = b"_kombu.binding."
 
@@ -29,8 +32,8 @@ def _last_taken_by_celery(view: View, prefix: bytes) -> dict[bytes, int]:
 
 
 def sample(view: View, place: Place) -> Sample | None:
-    first = place.prefix + place.name
-    keys = [first, *(b"%b%b%d" % (first, place.detail, priority) for priority in range(1, 10))]
+    keys = lists_of(place)
+    first = keys[0]
     lists = [view.next_jobs(key, "right") for key in keys]
     filled = [key for key, (length, _) in zip(keys, lists, strict=True) if length]
     sample = Sample(
@@ -45,3 +48,66 @@ def sample(view: View, place: Place) -> Sample | None:
         # Workers that only ever get to the urgent jobs empty that list between two samples.
         sample.last_taken = view.shared(_last_taken_by_celery, place.prefix).get(place.name, 0)
     return sample
+
+
+# -- requests
+
+HEADERS_BYTES: Final = 16_384
+"""Bytes at the end of a message in which its headers are searched. They follow the body."""
+_is_again: Final = re.compile(rb'"retries": ?[1-9]|"redelivered": ?true').search
+_find_parent: Final = re.compile(rb'"parent_id": ?(null)?').search
+_find_routing_key: Final = re.compile(rb'"routing_key": ?"([^"]*)"').search
+_PRIORITY: Final = re.compile(rb"(.*?)(\x06\x16|:)\d", re.DOTALL)
+
+
+def claim(view: View, write: Write) -> Claim | None:
+    key = write.key
+    if write.name in PUSHES and _is_message(write.args[-1]):
+        headers = write.args[-1][-HEADERS_BYTES:]
+        if _is_again(headers) or b".pidbox" in key:
+            return UPKEEP
+        if (parent := _find_parent(headers)) is None:  # of protocol 1, or of kombu alone
+            step = Step.NEW_OR_ADDED
+        else:
+            step = Step.NEW if parent[1] else Step.ADDED
+        return Claim(step, _place_of(view, key, headers))
+    if write.name in (b"BRPOP", b"RPOP"):
+        for each in write.keys:
+            if jobs := view.next_jobs(each, "right")[1]:
+                if b".pidbox" in each or not _is_message(jobs[0]):
+                    return None
+                place = _place_of(view, each, jobs[0][-HEADERS_BYTES:])
+                return Claim(Step.FETCH, place, NULL_ARRAY if write.name == b"BRPOP" else None)
+    if key.endswith((b"unacked", b"unacked_index", b"unacked_mutex")):
+        return FINISH if write.name == b"HDEL" else WORK
+    if b"_kombu.binding" in key:
+        return UPKEEP
+    # Producers also store groups and the sizes of chords, but only with SET.
+    if b"celery-task-meta-" in key or (b"celery-taskset-meta-" in key and not write.name.startswith(b"SET")):
+        return WORK
+    return None
+
+
+def _is_message(value: bytes) -> bool:
+    return value.startswith(b'{"body":') and b'"delivery_tag":' in value[-HEADERS_BYTES:]
+
+
+def _place_of(view: View, key: bytes, headers: bytes) -> Place:
+    """Return the queue to which a list belongs. A prefix of the application becomes a part of its name."""
+    routing = _find_routing_key(headers)
+    if (found := _PRIORITY.fullmatch(key)) and not (routing and routing[1] and key.endswith(routing[1])):
+        return Place("Celery", view.database.index, found[1], detail=found[2])
+    separator = b"\x06\x16"
+    if any(view.has(b"%b:%d" % (key, priority)) for priority in range(1, 10)):
+        separator = b":"
+    return Place("Celery", view.database.index, key, detail=separator)
+
+
+def backlog(view: View, place: Place) -> int:
+    return sum(view.bytes_of(key) for key in lists_of(place) if view.stored(key, b"list"))
+
+
+def lists_of(place: Place) -> list[bytes]:
+    """Return the keys of a queue's lists, the most urgent first."""
+    first = place.prefix + place.name
+    return [first, *(b"%b%b%d" % (first, place.detail, priority) for priority in range(1, 10))]

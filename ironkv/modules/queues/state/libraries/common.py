@@ -1,14 +1,20 @@
 """Limits and parsers that the libraries share."""
 
 import re
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime
 from typing import Final
 
-from ironkv.modules.queues.state.view import EDGE_BYTES
+from ironkv.modules.queues.state.table import End
+from ironkv.modules.queues.state.view import EDGE_BYTES, View
 
 WORKERS_MAX: Final = 200
 """Maximum workers or running jobs that one sample examines. With more, their number is not shown."""
+SIZES_MAX: Final = 4
+"""Jobs at each end of a queue from which the size of the others is estimated."""
+COLONS_MAX: Final = 8
+"""Maximum colons in the prefix of an application's keys."""
 ALIVE_MS: Final = 60_000
 """Age of a worker's heartbeat up to which the worker counts as alive."""
 ONE_OFF: Final = re.compile(rb"[0-9a-f]{8}-[0-9a-f]{4}-|[0-9a-f]{16}|pidbox|celeryev", re.IGNORECASE)
@@ -30,3 +36,24 @@ def iso_ms(text: bytes | None) -> float | None:
         if text and text.endswith(b"Z"):
             return datetime.fromisoformat(text.decode()).timestamp() * 1000
     return None
+
+
+def prefixes_of(key: bytes) -> Iterator[bytes]:
+    """Yield the beginnings of a key that end in a colon, the shortest first."""
+    end = 0
+    for _ in range(COLONS_MAX):
+        if not (end := key.find(b":", end) + 1):
+            return
+        yield key[:end]
+
+
+def bytes_behind(view: View, key: bytes, end: End, job_prefix: bytes) -> int:
+    """Estimate the memory of a list or sorted set of ids, together with the key that each of its jobs has."""
+    length, first = view.next_jobs(key, end, SIZES_MAX)
+    if not length:
+        return 0
+    _, last = view.next_jobs(key, "max" if end == "min" else "right", SIZES_MAX)
+    sizes = sorted(view.bytes_of(job_prefix + each) for each in {*first, *last})
+    # One huge job must not make a short queue look long, so it counts only once.
+    largest = sizes.pop()
+    return view.bytes_of(key) + largest + sum(sizes) * (length - 1) // max(len(sizes), 1)

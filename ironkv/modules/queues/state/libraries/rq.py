@@ -1,9 +1,19 @@
 """RQ: a list of ids, a hash for each job and each worker, and sorted sets whose scores are expiry times."""
 
+import re
 from collections.abc import Iterator
+from typing import Final
 
-from ironkv.modules.queues.state.libraries.common import ALIVE_MS, WORKERS_MAX, iso_ms
+from ironkv.modules.queues.state.claims import FINISH, SCRIPT, UPKEEP, WORK, Claim, Step, Write
+from ironkv.modules.queues.state.libraries.common import (
+    ALIVE_MS,
+    WORKERS_MAX,
+    bytes_behind,
+    iso_ms,
+    prefixes_of,
+)
 from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
+from ironkv.resp.replies import NULL_ARRAY
 
 
 def find(view: View, key: bytes) -> Iterator[Place]:
@@ -60,3 +70,63 @@ def sample(view: View, place: Place) -> Sample | None:
     if len(names) <= WORKERS_MAX:
         sample.workers = busy + max(recent, min(others, sample.idle or 0))
     return sample
+
+
+# -- requests
+
+_OF_WORKERS: Final = (
+    rb"workers?|wip|executions?|results|finished|failed|scheduler(?:-lock)?|clean_[a-z_]+|cron_[a-z]+"
+)
+_SHARED: Final = rb"job|queues?|scheduled|deferred|ready|canceled|groups?|rl(?:-keys)?|suspended"
+_find_kind_of_key: Final = re.compile(rb"(?:(%b)|(%b))(?::|$)" % (_OF_WORKERS, _SHARED)).match
+"""Matches what follows the prefix in a key of RQ. The application may use the same prefix for other data."""
+_REMOVALS: Final = (b"ZREM", b"SREM", b"DEL", b"UNLINK")
+"""Beginnings of the commands with which any client may cancel a job, or clean up the registries."""
+_POPS: Final = (b"BLMOVE", b"LMOVE", b"BLPOP", b"LPOP")
+
+
+def claim(view: View, write: Write) -> Claim | None:
+    key = write.key
+    for prefix in prefixes_of(key):
+        if (found := _find_kind_of_key(key, len(prefix))) and _is_prefix(view, prefix):
+            break
+    else:
+        return None
+    if found[1]:
+        if write.name == b"HINCRBY":  # a worker counts its successful and its failed jobs
+            return FINISH
+        return UPKEEP if write.name.startswith(_REMOVALS) else WORK
+    if write.name in _POPS and found[2] == b"queue":
+        sources = write.keys if write.name == b"BLPOP" else [key]
+        if (source := next(filter(view.has, sources), None)) is None:
+            return WORK
+        place = Place("RQ", view.database.index, source.removeprefix(prefix + b"queue:"), prefix)
+        return Claim(Step.FETCH, place, NULL_ARRAY if write.name.startswith(b"B") else None)
+    if found[2] == b"job" and write.name in (b"HSET", b"HMSET", SCRIPT):
+        return _claim_of_job(view, write, prefix)
+    return UPKEEP
+
+
+def _is_prefix(view: View, prefix: bytes) -> bool:
+    return any(each.startswith(prefix + b"queue:") for each in view.members(prefix + b"queues", 1))
+
+
+def _claim_of_job(view: View, write: Write, prefix: bytes) -> Claim:
+    """Judge a write to a job's hash. A retry stores the job again, and keeps the time of its creation."""
+    args = write.args
+    created = args[args.index(b"created_at") + 1] if b"created_at" in args[:-1] else None
+    stored = view.fields(write.key)
+    if args[2] == b"last_heartbeat" or (stored and created in (None, stored.get(b"created_at"))):
+        return UPKEEP
+    if b"origin" not in args[:-1]:
+        return Claim(Step.NEW_OR_ADDED)
+    name = args[args.index(b"origin") + 1]
+    return Claim(Step.NEW_OR_ADDED, Place("RQ", view.database.index, name, prefix))
+
+
+def backlog(view: View, place: Place) -> int:
+    prefix = place.prefix
+    jobs = prefix + b"job:"
+    held = (b"%b%b:%b" % (prefix, each, place.name) for each in (b"scheduled", b"deferred"))
+    waiting = bytes_behind(view, b"%bqueue:%b" % (prefix, place.name), "left", jobs)
+    return waiting + sum(bytes_behind(view, key, "min", jobs) for key in held)

@@ -1,12 +1,17 @@
 """Sidekiq: a list of jobs. The sorted sets of delayed and dead jobs mix all queues."""
 
+import re
 from collections import Counter
 from collections.abc import Iterator
+from itertools import chain
+from typing import Final
 
 import msgspec
 
-from ironkv.modules.queues.state.libraries.common import WORKERS_MAX, json_number
+from ironkv.modules.queues.state.claims import SCRIPT, UPKEEP, WORK, Claim, Step, Write
+from ironkv.modules.queues.state.libraries.common import WORKERS_MAX, json_number, prefixes_of
 from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
+from ironkv.resp.replies import NULL_ARRAY
 
 
 class _SidekiqProcess(msgspec.Struct):
@@ -69,11 +74,92 @@ def sample(view: View, place: Place) -> Sample | None:
     )
     if jobs:
         sample.job_bytes = view.bytes_each(key)
-        if queued := json_number(b"enqueued_at", jobs[0]):
-            sample.queued_ms = queued if queued > 1e11 else queued * 1000  # milliseconds since version 8
+        if queued := _seconds(json_number(b"enqueued_at", jobs[0])):
+            sample.queued_ms = queued * 1000
     if known := view.shared(_sidekiq_threads, place.prefix):
         threads, running, busy = known
         sample.workers = threads[place.name]
         sample.running = running[place.name]
         sample.is_busy = place.name in busy
     return sample
+
+
+# -- requests
+
+FRESH_S: Final = 0.5
+"""Seconds between the creation of a job and its push, above which the job must have been scheduled."""
+_find_own_key: Final = re.compile(
+    rb"(?P<queue>queue:.+)|(?P<set>schedule|retry|dead)|(?P<shared>queues)|processes"
+    rb"|stat:(?:processed|failed)(?::[\d-]+)?|[jh]\|.*|it-[0-9a-f]{24}"
+    rb"|[^:]+:\d+:[0-9a-f]{12}(?::work(?:ers)?)?"
+).fullmatch
+"""Matches what follows the prefix: also counters, metrics, iterations, and the keys of a process."""
+
+
+def claim(view: View, write: Write) -> Claim | None:
+    for prefix in (b"", *prefixes_of(write.key)):
+        if found := _find_own_key(write.key, len(prefix)):
+            break
+    else:
+        return None
+    job = write.args[-1]
+    if write.name == b"BRPOP":
+        for key in write.keys:
+            if jobs := view.next_jobs(key, "right")[1]:
+                # A thread asks for a job only when it has finished the last one, and reports nothing else.
+                fetch = Claim(Step.FINISH_AND_FETCH, _place_of(view, key, prefix), NULL_ARRAY)
+                return fetch if _is_job(jobs[0]) else None
+        return None
+    if write.name in (b"LPUSH", b"RPUSH", b"ZADD"):
+        if not _is_job(job):
+            return None
+        if write.name == b"RPUSH" or found["set"] in (b"retry", b"dead"):
+            return WORK
+        if _has_waited(write):
+            return UPKEEP  # or a producer was paused, whose next job must not pass for a worker's
+        return Claim(Step.NEW_OR_ADDED, _place_of(view, write.key, prefix))
+    if found["queue"] or not _is_in_use(view, prefix):
+        return None
+    if found["set"]:  # the script that takes a due job, which the same connection pushes next
+        return WORK if write.name == SCRIPT else None
+    return UPKEEP if found["shared"] or write.name == b"SREM" else WORK
+
+
+def _is_job(value: bytes) -> bool:
+    return value.startswith(b"{") and b'"jid":' in value
+
+
+def _place_of(view: View, key: bytes, prefix: bytes) -> Place:
+    """Return the queue of a list. The delayed jobs of all queues together count as the queue `schedule`."""
+    name = key.removeprefix(prefix)
+    detail = b"" if name.startswith(b"queue:") else name
+    return Place("Sidekiq", view.database.index, name.removeprefix(b"queue:"), prefix, detail)
+
+
+def _is_in_use(view: View, prefix: bytes) -> bool:
+    """Return whether Sidekiq has a job here. Other applications have keys such as `processes`, too."""
+    names = view.members(prefix + b"queues", WORKERS_MAX)
+    firsts = chain(
+        (view.next_jobs(prefix + each, "min")[1] for each in (b"retry", b"schedule", b"dead")),
+        (view.next_jobs(b"%bqueue:%b" % (prefix, name), "right")[1] for name in names),
+    )
+    processes = (view.fields(prefix + each) for each in view.members(prefix + b"processes", WORKERS_MAX))
+    return any(b"beat" in each for each in processes) or any(jobs and _is_job(jobs[0]) for jobs in firsts)
+
+
+def _has_waited(write: Write) -> bool:
+    """Return whether a push is that of a retry or of a delayed job. Both come one at a time."""
+    if write.name != b"LPUSH" or len(write.args) != 3:
+        return False
+    job = write.args[2]
+    created, queued = (_seconds(json_number(name, job)) for name in (b"created_at", b"enqueued_at"))
+    is_retry = job.rfind(b'"retry_count":') > job.rfind(b'"jid":')  # the arguments come before the id
+    return is_retry or bool(created and queued and abs(queued - created) > FRESH_S)
+
+
+def _seconds(time: float | None) -> float | None:
+    return time / 1000 if time and time > 1e11 else time  # milliseconds since version 8
+
+
+def backlog(view: View, place: Place) -> int:
+    return view.bytes_of(place.prefix + (place.detail or b"queue:" + place.name))

@@ -1,0 +1,72 @@
+"""SAQ: lists of waiting and of running ids, a sorted set of all unfinished ones, and a string for each."""
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from ironkv.modules.queues.state.claims import FINISH, SCRIPT, UPKEEP, WORK, Claim, Step, Write
+from ironkv.modules.queues.state.libraries.common import bytes_behind
+from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
+from ironkv.resp.replies import NULL_ARRAY
+
+PREFIX: Final = b"saq:"
+_JOB: Final = b"saq:job:"
+_OF_QUEUE: Final = re.compile(rb"saq:(.+):(incomplete|queued|active|schedule|sweep|stats|worker_info:[^:]+)")
+
+
+def find(view: View, key: bytes) -> Iterator[Place]:
+    if (found := _OF_QUEUE.fullmatch(key)) and view.stored(key, b"zset"):
+        yield Place("SAQ", view.database.index, found[1], PREFIX)
+
+
+def sample(view: View, place: Place) -> Sample | None:
+    base = b"%b%b:" % (place.prefix, place.name)
+    unfinished = view.structure(base + b"incomplete", b"zset")
+    length, ids = view.next_jobs(base + b"queued", "left")
+    running = view.length(base + b"active", b"list")
+    # A delayed job has its time as its score, and only a worker moves it on when it is due.
+    first_delayed = unfinished.up_to_score(0) if unfinished else 0
+    due = max(unfinished.up_to_score(view.now_ms // 1000) - first_delayed, 0) if unfinished else 0
+    beats = view.structure(base + b"stats", b"zset")  # the scores are the times at which they expire
+    workers = len(beats) - beats.below_score(view.now_ms) if beats else 0
+    sample = Sample(
+        base + b"queued",
+        "left",
+        waiting=length + due,
+        heads=(
+            fingerprint(ids),
+            fingerprint(unfinished.members(first_delayed, first_delayed + 1) if due else []),
+        ),
+        running=running,
+        delayed=max(len(unfinished or ()) - length - running - due, 0),
+        workers=workers,
+        idle=view.blocked(base + b"queued"),
+        is_busy=workers > 0 and running > 0,
+    )
+    if ids:
+        _, (newest,) = view.next_jobs(sample.key, "right")
+        sample.job_bytes = view.bytes_each(sample.key) + view.bytes_of(newest)
+    return sample
+
+
+def claim(view: View, write: Write) -> Claim | None:
+    key = write.key
+    if key.startswith((_JOB, b"saq:abort:")):
+        return UPKEEP if write.previous or view.has(key) else None
+    if not (found := _OF_QUEUE.fullmatch(key)):
+        return None
+    place = Place("SAQ", view.database.index, found[1], PREFIX)
+    if write.name == SCRIPT and found[2] == b"incomplete":
+        # A worker adds the jobs of its timetable before it looks for due jobs, and would never get to these.
+        is_cron = any(each.startswith(b"%b%b:cron:" % (_JOB, place.name)) for each in write.keys)
+        return Claim(Step.ADDED if is_cron else Step.NEW_OR_ADDED, place)
+    if write.name in (b"BLMOVE", b"BRPOPLPUSH") and view.has(key):
+        return Claim(Step.FETCH, place, NULL_ARRAY)
+    if write.name == b"LREM" and found[2] == b"active" and not write.previous:
+        return FINISH
+    return UPKEEP if found[2] in (b"incomplete", b"queued", b"active") else WORK
+
+
+def backlog(view: View, place: Place) -> int:
+    base = place.prefix + place.name
+    return bytes_behind(view, base + b":incomplete", "min", b"") + view.bytes_of(base + b":queued")
