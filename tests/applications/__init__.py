@@ -20,6 +20,7 @@ The table (docs/under-faults.md) adds these:
     stores          a cluster with its proxy, and a Redis server, with disks that can hang
     load            an application whose producer keeps sending, and the count of its jobs
     trial           all applications on one store, through one fault
+    backlog         the rows in which a backlog fills the store before the worker starts
     verdict         the three rules, and their exceptions
     preparation     the check for missing programs, and the processes of the trials
     report, table   the Markdown, and the command

@@ -19,7 +19,7 @@ OWN: Final = ROOT / "build" / "applications"
 OWN_PYTHON: Final = str(OWN / "venv" / "bin" / "python")
 NODE_PATH: Final = f"{ROOT}/tests/clients/node/node_modules{os.pathsep}{OWN}/node_modules"
 
-FROM_PYPI: Final = ("arq>=0.26,<1", "channels-redis>=4.2,<5")
+FROM_PYPI: Final = ("arq>=0.26,<1", "saq>=0.26,<1", "channels-redis>=4.2,<5")
 FROM_NPM: Final = ("bull@4", "socket.io@4", "socket.io-client@4", "@socket.io/redis-adapter@8")
 FROM_DEBIAN: Final = ("ruby-sidekiq", "php-cli", "php-redis")
 
@@ -110,6 +110,7 @@ ALL: Final = {
     **FROM_GUIDES,
     "Bull": Application(("node", "bull.cjs")),
     "arq": Application((OWN_PYTHON, "arq_jobs.py"), (OWN_PYTHON, "-m", "arq", "arq_jobs.WorkerSettings")),
+    "SAQ": Application((OWN_PYTHON, "saq_jobs.py"), (OWN_PYTHON, "-m", "saq", "saq_jobs.settings")),
     "Sidekiq": Application(("ruby", "sidekiq_jobs.rb"), ("sidekiq", "-r", "./sidekiq_jobs.rb")),
     "PHP": Application(("php", "sessions.php")),
     "Socket.IO": Application(("node", "socket_io.cjs")),

@@ -7,17 +7,32 @@ import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.admin.local.background import BackgroundProgram
+from ironkv.system.cgroups import safe_maxmemory
 from ironkv.testing import Cluster, free_ports, surroundings, wait_for, watchdog
 from tests.chaos.hosts import build_weather, write_weather
 from tests.chaos.network import Network
+from tests.long_run.containers import control_group
 from tests.programs import REDIS
+from tests.support.small_disk import small_disk
 
 FAIL_FAST_OPTION: Final = "--fail-fast-port"
 HANGING_MS: Final = 3_600_000
+
+
+class Limits(NamedTuple):
+    """What makes a store small. Each applies to every node, and 0 means the default."""
+
+    maxmemory_mb: int = 0
+    disk_mb: int = 0
+    container_mb: int = 0
+    """Limit of a control group, from which IronKV derives its default `maxmemory`."""
+
+
+NO_LIMITS: Final = Limits()
 
 
 class Program(BackgroundProgram):
@@ -38,8 +53,9 @@ class Store(contextlib.ExitStack):
     `network` is the namespace that the store runs in, if its fault needs one.
     """
 
-    def __init__(self, logs: Path, network: Network | None) -> None:
+    def __init__(self, logs: Path, network: Network | None, limits: Limits = NO_LIMITS) -> None:
         super().__init__()
+        self._limits = limits
         self.logs = logs
         self.network = network
         (self.port,) = free_ports(1)
@@ -66,6 +82,12 @@ class Store(contextlib.ExitStack):
         self.repair_disk(name)
         return "env", f"LD_PRELOAD={self._directory}/weather.so", f"CHAOS_WEATHER={self._directory / name}"
 
+    def _shrink_disk(self, directory: Path) -> None:
+        """Mount a small file system at a data directory that does not exist yet, if the limits say so."""
+        if self._limits.disk_mb:
+            directory.parent.mkdir(exist_ok=True)
+            self.enter_context(small_disk(directory, self._limits.disk_mb << 10))
+
     def hang_disk(self, name: str) -> None:
         write_weather(self._directory / name, sync_ms=HANGING_MS)
 
@@ -85,15 +107,23 @@ class Store(contextlib.ExitStack):
 class IronKV(Store):
     """A cluster and its proxy, with default settings. `python` has the version of IronKV that they run."""
 
-    def __init__(self, logs: Path, network: Network | None, python: str = sys.executable) -> None:
-        super().__init__(logs, network)
+    def __init__(
+        self, logs: Path, network: Network | None, python: str = sys.executable, limits: Limits = NO_LIMITS
+    ) -> None:
+        super().__init__(logs, network, limits)
         self._python = python
 
     def _launch(self) -> None:
-        self.cluster = Cluster(environment={"PYTHONPATH": ""})
+        limits = self._limits
+        settings = {"limits": {"maxmemory": f"{limits.maxmemory_mb}mb"}} if limits.maxmemory_mb else None
+        self.cluster = Cluster(settings=settings, environment={"PYTHONPATH": ""})
         self.callback(self.cluster.close)
         for node in self.cluster.nodes:
-            node.command = (*self._with_disk(node.id), self._python, "-m", "ironkv")
+            self._shrink_disk(node.data_dir)
+            inside: tuple[str, ...] = ()
+            if limits.container_mb:
+                inside = self.enter_context(control_group(f"{self.port}-{node.id}", limits.container_mb))
+            node.command = (*inside, *self._with_disk(node.id), self._python, "-m", "ironkv")
             self._run(node)
         self.cluster.start()
         words = [self._python, "-m", "ironkv.cli", "proxy"]
@@ -124,6 +154,16 @@ class Redis(Store):
     def _launch(self) -> None:
         words = [*self._with_disk("redis"), REDIS.require().program("server")]
         words += ["--bind", "127.0.0.1", "--port", str(self.port), "--save", ""]
-        words += ["--appendonly", "yes", "--appendfsync", "always"]
+        limits = self._limits
+        # With `always`, Redis exits at the first write that finds its disk full.
+        words += ["--appendonly", "yes", "--appendfsync", "everysec" if limits.disk_mb else "always"]
+        if limits.disk_mb:
+            self._shrink_disk(self._directory / "data")
+            words += ["--dir", str(self._directory / "data")]
+        # Redis has no default limit, so in a container it gets the one that IronKV chooses there.
+        maxmemory = (
+            safe_maxmemory(limits.container_mb << 20) if limits.container_mb else limits.maxmemory_mb << 20
+        )
+        words += ["--maxmemory", str(maxmemory)]
         self.server = Program("redis", words, self._directory)
         self._run(self.server)

@@ -1,7 +1,8 @@
 """Run every application through every fault, on IronKV and on Redis, and judge each cell.
 
 docs/under-faults.md has the rules. The exit status is 1 if a cell is red or a fault
-could not be run, and 2 if a program is missing. The faults of the network need root.
+could not be run, and 2 if a program is missing. The faults of the network, and the backlogs
+that fill a disk or a container, need root.
 """
 
 import argparse
@@ -18,7 +19,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from tests.applications import preparation, report, trial
+from tests.applications import backlog, catalog, preparation, report, trial
 from tests.applications.catalog import ROOT
 from tests.applications.faults import FAULTS
 from tests.applications.load import Counts
@@ -33,8 +34,10 @@ PAGE: Final = ROOT / "docs" / "under-faults.md"
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog=COMMAND, description=__doc__)
     add = parser.add_argument
-    add("--applications", nargs="+", choices=WORKLOADS, default=[*WORKLOADS], help="(all)")
-    add("--faults", nargs="+", choices=FAULTS, default=[*FAULTS], help="in the order in which they run (all)")
+    applications = [*dict.fromkeys([*WORKLOADS, *backlog.LIBRARIES])]
+    faults = [*FAULTS, *backlog.FAULTS]
+    add("--applications", nargs="+", choices=applications, default=applications, help="(all)")
+    add("--faults", nargs="+", choices=faults, default=faults, help="in this order, but backlogs last (all)")
     add("--settings", nargs="+", choices=SETTINGS, default=SETTINGS, help="(both)")
     add("--seed", type=int, default=int(time.time()), help="draws the durations, and the sizes of the jobs")
     add("--seconds", type=float, help="duration of each fault (drawn from 15 to 70)")
@@ -49,6 +52,18 @@ def _arguments() -> argparse.Namespace:
 
 def main() -> int:
     asked = _arguments()
+    # A backlog has its own libraries, and only those faults run Sidekiq, arq and SAQ.
+    fillings = [
+        (each, name)
+        for each in asked.faults
+        if each in backlog.FAULTS
+        for name in asked.applications
+        if name in backlog.LIBRARIES
+    ]
+    asked.applications = [name for name in asked.applications if name in WORKLOADS]
+    asked.faults = [each for each in asked.faults if each in FAULTS and asked.applications]
+    if not (fillings or asked.faults):
+        sys.exit("✗ none of these applications runs through these faults")
     preparation.exit_unless_ready(
         [WORKLOADS[name] for name in asked.applications],
         needs_network=any(FAULTS[name].needs_network for name in asked.faults),
@@ -72,11 +87,16 @@ def main() -> int:
             continue
         rows[fault] = _read_row(file)
         _print_row(rows[fault], results / fault)
-    if asked.write:
+    drained = _run_backlogs(fillings, results, python)
+    if asked.write and rows:
         _write_page(asked.write, [rows[fault] for fault in FAULTS if fault in rows])
+    if asked.write and drained:
+        backlog.write_block(asked.write, drained)
     red = sum(len(row.problems()) for row in rows.values())
-    if red or len(rows) < len(asked.faults):
-        print(f"✗ red cells: {red}; faults that could not be run: {len(asked.faults) - len(rows)}")
+    red += sum(not ironkv.is_green for ironkv, _ in drained.values())
+    not_run = len(asked.faults) - len(rows) + len(fillings) - len(drained)
+    if red or not_run:
+        print(f"✗ red cells: {red}; faults that could not be run: {not_run}")
         return 1
     if not asked.results:
         shutil.rmtree(results)
@@ -97,6 +117,39 @@ def _run_row(plan: Plan, logs: Path, title: str) -> Row:
             for store in ("IronKV", "Redis")
         ]
         return Row(plan, version, *(each.result() for each in trials))
+
+
+def _run_backlogs(cells: list[tuple[str, str]], results: Path, python: str) -> backlog.Results:
+    """Run each pair of a fault and a library on both stores. Leave out those that could not be run."""
+    if any(library not in WORKLOADS for _, library in cells):
+        catalog.install()
+    drained = {}
+    for fault, library in cells:
+        logs = results / f"{fault}-{library}"
+        file = logs.with_suffix(".json")
+        try:
+            if not file.exists():
+                shutil.rmtree(logs, ignore_errors=True)
+                with preparation.trial_processes(2) as processes:
+                    trials = [
+                        processes.submit(
+                            backlog.run, fault, library, logs / store, python, on_redis=store == "Redis"
+                        )
+                        for store in ("IronKV", "Redis")
+                    ]
+                    file.write_text(json.dumps([each.result() for each in trials]))
+        except Exception:
+            traceback.print_exc()
+            print(f"✗ {fault} could not be run with {library}. Its logs are in {logs}", flush=True)
+            continue
+        ironkv, redis = (backlog.Drained(*each) for each in json.loads(file.read_text()))
+        drained[fault, library] = ironkv, redis
+        mark = "✓" if ironkv.is_green else "✗"
+        print(
+            f"{mark} {backlog.FAULTS[fault].title}: {library:9} IronKV {ironkv!s:45} Redis {redis}",
+            flush=True,
+        )
+    return drained
 
 
 def _say(title: str, store: str, text: str) -> None:

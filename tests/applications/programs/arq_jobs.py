@@ -1,14 +1,18 @@
 """arq: the producer, and the settings of the worker."""
 
 import asyncio
+import sys
 
 import ledger
-from arq import create_pool
+from arq import Retry, create_pool
 from arq.connections import RedisSettings
 
 
-async def record(context: object, number: int) -> int:
-    return ledger.record(number)
+async def record(context: object, number: int, payload: str) -> int:
+    try:
+        return ledger.record(number, payload)
+    except ledger.FirstRun:
+        raise Retry(defer=1) from None
 
 
 class WorkerSettings:
@@ -18,8 +22,10 @@ class WorkerSettings:
 
 async def produce() -> None:
     pool = await create_pool(WorkerSettings.redis_settings)
-    for number in ledger.numbers():
-        assert await pool.enqueue_job("record", number) is not None, "its WATCH has failed"
+    for call in map(ledger.Call.of, sys.stdin):
+        with call.answering():
+            job = await pool.enqueue_job("record", call.number, ledger.payload(call.number, call.size))
+            assert job is not None, "its WATCH has failed"
 
 
 if __name__ == "__main__":

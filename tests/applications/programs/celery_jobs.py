@@ -14,7 +14,8 @@ if ledger.HAS_REMEDY:
     app.conf.broker_transport_options = {"global_keyprefix": f"{{celery-{ledger.REMEDY}}}"}
     app.conf.result_backend_transport_options = {"global_keyprefix": f"{{celery-{ledger.REMEDY}}}"}
 app.set_default()  # for the producer's threads
-record = app.task(name="record", ignore_result=False)(ledger.record)
+retries = {"autoretry_for": (ledger.FirstRun,), "default_retry_delay": 1} if ledger.FAILS_ONCE else {}
+record = app.task(name="record", ignore_result=False, **retries)(ledger.record)
 record_only = app.task(name="record_only", ignore_result=True)(ledger.record)
 
 
@@ -51,6 +52,9 @@ def submit(call: ledger.Call) -> None:
             result = record.delay(*arguments)
             if not ledger.JOB_S:  # in an outage, `get` gives up after two minutes
                 assert result.get() == call.number
+            return
+        case "kept":  # nobody waits for the result, which the defaults store all the same
+            record.delay(*arguments)
             return
         case "job":
             record_only.delay(*arguments)

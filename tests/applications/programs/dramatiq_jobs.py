@@ -12,7 +12,7 @@ client = ledger.SETTINGS.get("Redis", redis.Redis).from_url(ledger.URL)
 dramatiq.set_broker(RedisBroker(client=client, namespace=namespace))
 
 
-@dramatiq.actor
+@dramatiq.actor(**({"min_backoff": 1000} if ledger.FAILS_ONCE else {}))
 def record(number: int, payload: str) -> None:
     ledger.record(number, payload)
 

@@ -14,12 +14,18 @@ URL = os.environ["URL"]
 REMEDY = os.environ.get("REMEDY", "")
 HAS_REMEDY = bool(REMEDY)
 JOB_S = float(os.environ.get("JOB_S", "0"))
+FAILS_ONCE = "FAILS_ONCE" in os.environ
+"""Whether each tenth job fails at its first run. The programs then retry a job after about a second."""
 SETTINGS = {}
 """Names that the code from a guide defines. Empty if the program runs with its library's defaults."""
 if code := os.environ.get("SETTINGS"):
     # A guide names the proxy's port that waits as 6379. Any other port is the one that fails fast.
     urls = {True: URL, False: os.environ.get("FAIL_FAST_URL", URL)}
     exec(re.sub(r"redis://127.0.0.1:(\d+)/\d+", lambda url: urls[url[1] == "6379"], code), SETTINGS)
+
+
+class FirstRun(Exception):
+    """The failure of a job that will succeed when it is retried."""
 
 
 class Call(NamedTuple):
@@ -85,6 +91,10 @@ def has_run(number: int) -> bool:
 def record(number: int, _payload: str = "", duration_s: float = JOB_S) -> int:
     """Carry out a job."""
     time.sleep(duration_s)
+    failed = Path(f"{os.environ['DONE']}.{number}")
+    if FAILS_ONCE and number % 10 == 0 and not failed.exists():
+        failed.touch()
+        raise FirstRun(number)
     with Path(os.environ["DONE"]).open("a") as file:
         file.write(f"{number}\n")
     return number
