@@ -14,12 +14,13 @@ import sys
 import tempfile
 import time
 import traceback
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from tests.applications import backlog, catalog, preparation, report, trial
+from tests.applications import backlog, catalog, preparation, report, restarts, trial
 from tests.applications.catalog import ROOT
 from tests.applications.faults import FAULTS
 from tests.applications.load import Counts
@@ -34,13 +35,20 @@ PAGE: Final = ROOT / "docs" / "under-faults.md"
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog=COMMAND, description=__doc__)
     add = parser.add_argument
-    applications = [*dict.fromkeys([*WORKLOADS, *backlog.LIBRARIES])]
-    faults = [*FAULTS, *backlog.FAULTS]
+    applications = [*dict.fromkeys([*WORKLOADS, *backlog.LIBRARIES, restarts.SOCKET_LOOP])]
+    faults = [*FAULTS, *backlog.FAULTS, *restarts.FAULTS]
     add("--applications", nargs="+", choices=applications, default=applications, help="(all)")
-    add("--faults", nargs="+", choices=faults, default=faults, help="in this order, but backlogs last (all)")
+    add(
+        "--faults",
+        nargs="+",
+        choices=faults,
+        default=faults,
+        help="in this order, but backlogs and workers last (all)",
+    )
     add("--settings", nargs="+", choices=SETTINGS, default=SETTINGS, help="(both)")
     add("--seed", type=int, default=int(time.time()), help="draws the durations, and the sizes of the jobs")
     add("--seconds", type=float, help="duration of each fault (drawn from 15 to 70)")
+    add("--restarts", type=int, default=0, help="number of a worker's faults in each cell (5 to 5,000)")
     add("--programs", type=Path, metavar="DIR", help="bin/ of a virtual environment with another version")
     add("--results", type=Path, metavar="DIR", help="keeps each row; a fault that has a row there is skipped")
     add("--write", type=Path, nargs="?", const=PAGE, metavar="FILE", help=f"write the table ({PAGE.name})")
@@ -52,7 +60,7 @@ def _arguments() -> argparse.Namespace:
 
 def main() -> int:
     asked = _arguments()
-    # A backlog has its own libraries, and only those faults run Sidekiq, arq and SAQ.
+    # The backlogs and the faults of workers have their own libraries, and only they run Sidekiq, arq and SAQ.
     fillings = [
         (each, name)
         for each in asked.faults
@@ -60,9 +68,12 @@ def main() -> int:
         for name in asked.applications
         if name in backlog.LIBRARIES
     ]
+    of_workers = [
+        (each, name) for each in asked.faults for name in asked.applications if restarts.has_cell(each, name)
+    ]
     asked.applications = [name for name in asked.applications if name in WORKLOADS]
     asked.faults = [each for each in asked.faults if each in FAULTS and asked.applications]
-    if not (fillings or asked.faults):
+    if not (fillings or of_workers or asked.faults):
         sys.exit("✗ none of these applications runs through these faults")
     preparation.exit_unless_ready(
         [WORKLOADS[name] for name in asked.applications],
@@ -87,14 +98,20 @@ def main() -> int:
             continue
         rows[fault] = _read_row(file)
         _print_row(rows[fault], results / fault)
-    drained = _run_backlogs(fillings, results, python)
+    drain = partial(backlog.run, python=python)
+    drained = _run_cells(fillings, results, drain, backlog.Drained, lambda _, __, ours, ___: ours.is_green)
+    restart = partial(restarts.run, python=python, restarts=asked.restarts)
+    tallies = _run_cells(of_workers, results, restart, restarts.Tally, restarts.is_green)
     if asked.write and rows:
         _write_page(asked.write, [rows[fault] for fault in FAULTS if fault in rows])
     if asked.write and drained:
         backlog.write_block(asked.write, drained)
+    if asked.write and tallies:
+        restarts.write_block(asked.write, tallies)
     red = sum(len(row.problems()) for row in rows.values())
     red += sum(not ironkv.is_green for ironkv, _ in drained.values())
-    not_run = len(asked.faults) - len(rows) + len(fillings) - len(drained)
+    red += sum(not restarts.is_green(*cell, *both) for cell, both in tallies.items())
+    not_run = len(asked.faults) - len(rows) + len(fillings) - len(drained) + len(of_workers) - len(tallies)
     if red or not_run:
         print(f"✗ red cells: {red}; faults that could not be run: {not_run}")
         return 1
@@ -119,11 +136,17 @@ def _run_row(plan: Plan, logs: Path, title: str) -> Row:
         return Row(plan, version, *(each.result() for each in trials))
 
 
-def _run_backlogs(cells: list[tuple[str, str]], results: Path, python: str) -> backlog.Results:
+def _run_cells[T](
+    cells: list[tuple[str, str]],
+    results: Path,
+    run: Callable[..., T],
+    outcome: Callable[..., T],
+    is_green: Callable[[str, str, T, T], bool],
+) -> dict[tuple[str, str], tuple[T, T]]:
     """Run each pair of a fault and a library on both stores. Leave out those that could not be run."""
-    if any(library not in WORKLOADS for _, library in cells):
+    if any(library not in (*WORKLOADS, restarts.SOCKET_LOOP) for _, library in cells):
         catalog.install()
-    drained = {}
+    found = {}
     for fault, library in cells:
         logs = results / f"{fault}-{library}"
         file = logs.with_suffix(".json")
@@ -132,9 +155,7 @@ def _run_backlogs(cells: list[tuple[str, str]], results: Path, python: str) -> b
                 shutil.rmtree(logs, ignore_errors=True)
                 with preparation.trial_processes(2) as processes:
                     trials = [
-                        processes.submit(
-                            backlog.run, fault, library, logs / store, python, on_redis=store == "Redis"
-                        )
+                        processes.submit(run, fault, library, logs / store, on_redis=store == "Redis")
                         for store in ("IronKV", "Redis")
                     ]
                     file.write_text(json.dumps([each.result() for each in trials]))
@@ -142,14 +163,11 @@ def _run_backlogs(cells: list[tuple[str, str]], results: Path, python: str) -> b
             traceback.print_exc()
             print(f"✗ {fault} could not be run with {library}. Its logs are in {logs}", flush=True)
             continue
-        ironkv, redis = (backlog.Drained(*each) for each in json.loads(file.read_text()))
-        drained[fault, library] = ironkv, redis
-        mark = "✓" if ironkv.is_green else "✗"
-        print(
-            f"{mark} {backlog.FAULTS[fault].title}: {library:9} IronKV {ironkv!s:45} Redis {redis}",
-            flush=True,
-        )
-    return drained
+        ironkv, redis = (outcome(*each) for each in json.loads(file.read_text()))
+        found[fault, library] = ironkv, redis
+        mark = "✓" if is_green(fault, library, ironkv, redis) else "✗"
+        print(f"{mark} {fault}: {library:9} IronKV {ironkv!s:45} Redis {redis}", flush=True)
+    return found
 
 
 def _say(title: str, store: str, text: str) -> None:
