@@ -33,7 +33,7 @@ NODE = "node1"
 WAL = "journal/wal"
 MARK = "journal.mark"
 FILES = (
-    "LOCK", "identity", "recent", MARK, WAL, "journal/data.mdb", "journal/lock.mdb",
+    "LOCK", "identity", "recent", "version", MARK, WAL, "journal/data.mdb", "journal/lock.mdb",
     "snapshots/data.mdb", "snapshots/lock.mdb",
 )  # fmt: skip
 

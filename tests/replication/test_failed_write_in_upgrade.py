@@ -6,13 +6,15 @@ import pytest
 
 from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry, EntryKind
+from ironkv.replication.divergence.version_history import FOREIGN_FILE, VERSION_FILE
 from ironkv.state.commands.lists import lists
 from ironkv.state.keyspace.database import Database
+from ironkv.state.tables import feature_level
 from tests.guides.sections import sections_of
 from tests.support import versions
 from tests.support.differing_replicas import founded
 from tests.support.exceptions import Planted
-from tests.support.virtual_cluster import Maker
+from tests.support.virtual_cluster import Cluster, Maker
 
 pytestmark = pytest.mark.extended
 
@@ -42,6 +44,120 @@ def test_majority_of_one_version_exits_and_names_the_other_version(
     assert "skip" not in advice
     assert advice.endswith("docs/repair.md#a-write-fails-during-an-upgrade")
     assert "A write fails during an upgrade" in sections_of("repair.md")
+
+
+@pytest.fixture
+def buggy(monkeypatch: pytest.MonkeyPatch) -> set[int]:
+    """Return the feature levels of the versions in which a push to a new list fails."""
+    levels = set()
+    new_list = lists.new_list
+
+    def fail(db: Database, *arguments: Any) -> Any:
+        if feature_level.LEVEL in levels:
+            raise Planted
+        return new_list(db, *arguments)
+
+    monkeypatch.setattr(lists, "new_list", fail)
+    return levels
+
+
+def install(cluster: Cluster, level: int, *names: str) -> None:
+    for name in names:
+        if name in cluster.nodes:
+            cluster.crash(name)
+        cluster.levels[name] = level
+    cluster.boot(*names)
+
+
+def exits(cluster: Cluster) -> set[str]:
+    """Let three seconds pass, and return the nodes that have exited."""
+    names = set()
+    for _ in range(30):
+        try:
+            cluster.advance(100)
+        except FatalError as error:
+            if "has failed unexpectedly" not in str(error):
+                raise
+            [name] = [name for name, node in cluster.nodes.items() if node.faults]
+            names.add(name)
+            cluster.crash(name)
+    return names
+
+
+def restart_exits(cluster: Cluster, level: int, *names: str) -> set[str]:
+    """Start these nodes with one version, and return those that exit, at their start or soon after."""
+    at_start = set()
+    for name in names:
+        if name in cluster.nodes:
+            cluster.crash(name)
+    for name in names:
+        try:
+            install(cluster, level, name)
+        except FatalError as error:
+            if "has failed unexpectedly" not in str(error):
+                raise
+            at_start.add(name)
+    return at_start | exits(cluster)
+
+
+def half_upgraded(make_cluster: Maker) -> Cluster:
+    cluster = founded(make_cluster)
+    install(cluster, versions.NEW, "node2", "node3")
+    assert cluster.advance(1_000).leader().id == "node1"
+    return cluster
+
+
+@pytest.mark.parametrize("upgraded", [("node2", "node3"), ("node1", "node2", "node3")], ids=len)
+def test_a_version_that_has_failed_does_not_confirm_itself_after_a_restart(
+    make_cluster: Maker, buggy: set[int], upgraded: tuple[str, ...]
+) -> None:
+    cluster = half_upgraded(make_cluster)
+    buggy.add(versions.NEW)
+    assert cluster.leader().client().ask("RPUSH jobs job") == [1]
+    assert exits(cluster) == {"node2", "node3"}
+    cluster.crash("node1")
+    for _ in range(2):
+        assert restart_exits(cluster, versions.NEW, *upgraded)
+        assert not any(node.leading for node in cluster.nodes.values())
+    assert not restart_exits(cluster, versions.OLD, *cluster.names)
+    assert cluster.leader().client().ask("LRANGE jobs 0 -1") == [[b"job"]]
+
+
+@pytest.mark.parametrize("has_file", [True, False], ids=["from this version", "from 1.0.0rc2"])
+def test_a_single_server_keeps_a_write_that_fails_after_its_upgrade(
+    make_cluster: Maker, buggy: set[int], has_file: bool
+) -> None:
+    cluster = founded(make_cluster, 1)
+    buggy.add(versions.NEW)
+    assert cluster.leader().client().ask("RPUSH jobs job") == [1]
+    if not has_file:
+        (cluster.path / "node1" / VERSION_FILE).unlink(missing_ok=True)
+    for _ in range(2):
+        assert restart_exits(cluster, versions.NEW, "node1") == {"node1"}
+    assert not restart_exits(cluster, versions.OLD, "node1")
+    assert cluster.leader().client().ask("LRANGE jobs 0 -1") == [[b"job"]]
+
+
+def test_a_passing_failure_costs_one_restart(make_cluster: Maker, buggy: set[int]) -> None:
+    cluster = founded(make_cluster, 1)
+    assert cluster.leader().client().ask("RPUSH jobs job") == [1]
+    buggy.add(versions.NEW)
+    assert restart_exits(cluster, versions.NEW, "node1") == {"node1"}
+    buggy.clear()
+    assert not restart_exits(cluster, versions.NEW, "node1")
+    assert cluster.leader().client().ask("LLEN jobs") == [1]
+
+
+def test_the_cluster_continues_if_both_versions_fail(make_cluster: Maker, buggy: set[int]) -> None:
+    cluster = half_upgraded(make_cluster)
+    buggy.update([versions.OLD, versions.NEW])
+    cluster.leader().client().send("RPUSH jobs job")
+    assert "node1" in exits(cluster)
+    assert restart_exits(cluster, versions.OLD, *cluster.names)
+    for name in cluster.names:
+        (cluster.path / name / FOREIGN_FILE).unlink()
+    assert not restart_exits(cluster, versions.OLD, *cluster.names)
+    assert cluster.leader().client().ask("EXISTS jobs key1") == [1]
 
 
 @pytest.mark.parametrize("fault", [FatalError("a bug"), KeyError(1)], ids=repr)

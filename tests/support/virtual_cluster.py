@@ -183,13 +183,13 @@ class VirtualNode(OpenNode):
         self.group.time = ClusterClock(cluster.now, self.wall_ms())
         try:
             asyncio.run(recover(self.group, lambda: False))
+            random.seed(7)
+            self.group.start()
+            self.group.serve()
+            self.cron.start()
         except FatalError:
             self.persistence.close()  # a real process would exit
             raise
-        random.seed(7)
-        self.group.start()
-        self.group.serve()
-        self.cron.start()
 
     def _charge_lua_polls(self) -> None:
         """Advance the stopwatch whenever Lua polls, because Lua's own work never reads it."""

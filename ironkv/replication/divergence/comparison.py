@@ -34,6 +34,7 @@ from typing import Final
 
 from ironkv import __version__
 from ironkv.errors import FatalError, NotAvailable
+from ironkv.replication.divergence.version_history import VersionHistory
 from ironkv.replication.group import STORAGE_INTERVAL_S, Group
 from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.state.commands.costs.model import FREE
@@ -94,6 +95,13 @@ class ReplicaComparison(ReplyReceiver):
         """Applied index at this node's last request for a comparison."""
         self._retry_at = 0.0
         self._retry_ms = RETRY_MS
+        self._first_failure = 0
+        """Index of the first entry that has failed since the state was last known to be right; else 0."""
+        self._history = VersionHistory(
+            group.persistence.directory.path,
+            f"{VERSION.decode()}, feature level {feature_level.LEVEL}",
+            group.persistence.journal.last_index,
+        )
         group.persistence.on_hashed = self.hashed
         group.events.serving_changed.subscribe(self._on_serving_changed)
         group.events.snapshot_part.subscribe(self.received)
@@ -133,6 +141,10 @@ class ReplicaComparison(ReplyReceiver):
     def _on_serving_changed(self) -> None:
         """Check the state later: this event may come in the middle of an entry."""
         self._group.events.applied.subscribe(self._on_applied)
+        if self._group.is_suspect and not self._group.persistence.refetching.active:
+            self._first_failure = self._first_failure or self._group.machine.suspect_index
+        else:
+            self._first_failure = 0
         if not self._group.is_suspect:  # a snapshot may have replaced the data, which confirms no reply
             self._end_doubt(is_confirmed=False)
 
@@ -155,8 +167,8 @@ class ReplicaComparison(ReplyReceiver):
 
         While this node is fetching its data again, it only tries to hand over leadership.
 
-        Raises FatalError if this node is suspect and another member runs a different version of IronKV. The
-        failed effect may need that version, and digests of different versions cannot be compared.
+        Raises FatalError if this node is suspect, and a different version of IronKV may have applied the
+        entry. The failed effect may need that version, and digests of different versions cannot be compared.
         """
         group = self._group
         if group.persistence.refetching.active:
@@ -226,6 +238,7 @@ class ReplicaComparison(ReplyReceiver):
         for peer in peers:
             if group.links.identity.feature_levels.get(peer, feature_level.LEVEL) != feature_level.LEVEL:
                 self._stop_if_suspect(peer)
+        self._stop_if_foreign()
         if not self._has_other_voters():
             self._trust("this node is the only voter")
             return
@@ -245,12 +258,23 @@ class ReplicaComparison(ReplyReceiver):
         """
         index = self._group.machine.suspect_index
         if index and not self._group.persistence.refetching.active:
+            self._history.mark_foreign(index)
             raise FatalError(
                 f"a write in entry {index} has failed unexpectedly on this node. The nodes cannot compare "
                 f"their data, because {peer} runs another version of IronKV, which may have applied the "
                 f"write. Install the version of {peer} on this node before you start it again. Do not "
                 f"install this node's version on {peer}, because that can lose an acknowledged write: "
                 f"{UPGRADE_GUIDE}"
+            )
+
+    def _stop_if_foreign(self) -> None:
+        """Raise FatalError if another version may have applied the failed entry before this start."""
+        index = self._first_failure
+        if self._history.is_foreign(index):
+            raise FatalError(
+                f"a write in entry {index} has failed unexpectedly on this node, and another version of "
+                "IronKV may have applied and acknowledged it before this node started. Start this node with "
+                f"the version that the cluster ran before the upgrade or the rollback: {UPGRADE_GUIDE}"
             )
 
     def _accept(self, index: int, right: bytes) -> None:

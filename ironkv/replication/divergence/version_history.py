@@ -1,0 +1,66 @@
+"""Version history: remembers across restarts which entries another version of IronKV may have applied.
+
+Suppose that a leader of the old version acknowledges a write, and a bug makes that write fail in the new
+version. Nodes of the new version then have equal data without the write. If they confirmed each other's data
+(`comparison`), the write would be lost. A running node sees the version of its peers. But after a restart,
+the old leader may be down or upgraded too, and a single server never has a peer.
+
+So a node exits whenever a *foreign* entry fails. An entry becomes foreign in two ways:
+
+- It was in the log when this version first started in the directory.
+- It has failed here while a peer ran another version.
+
+If no version can apply the entry, the operator deletes `FOREIGN_FILE`. That is never automatic, because a
+node cannot know that a third version would fail, too.
+"""
+
+import logging
+from pathlib import Path
+from typing import Final
+
+from ironkv.storage.directory import replacing
+
+log = logging.getLogger(__name__)
+
+VERSION_FILE: Final = "version"
+"""File with the version that has last started in the directory. Version 1.0.0rc2 does not write it."""
+FOREIGN_FILE: Final = "other-version"
+"""File with the index of the last foreign entry."""
+
+
+class VersionHistory:
+    """The foreign entries of one data directory."""
+
+    def __init__(self, directory: Path, version: str, last_index: int) -> None:
+        """Read the files, and update them if `version` is new here. `last_index` is the end of the log."""
+        self._directory = directory
+        stored = self._read(FOREIGN_FILE)
+        self._last_foreign = int(stored) if stored.isdigit() else 0
+        if self._read(VERSION_FILE) != version.encode() and self.mark_foreign(last_index):
+            self._write(VERSION_FILE, version)
+
+    def is_foreign(self, index: int) -> bool:
+        """Return whether another version may have applied and acknowledged the entry at `index`."""
+        return index <= self._last_foreign
+
+    def mark_foreign(self, index: int) -> bool:
+        """Count all entries up to `index` as foreign. Return whether that is stored on the disk."""
+        if self.is_foreign(index):
+            return True
+        self._last_foreign = index
+        return self._write(FOREIGN_FILE, str(index))
+
+    def _read(self, name: str) -> bytes:
+        try:
+            return (self._directory / name).read_bytes().strip()
+        except FileNotFoundError:
+            return b""
+
+    def _write(self, name: str, text: str) -> bool:
+        try:
+            with replacing(self._directory / name) as out:
+                out.write(text.encode() + b"\n")
+        except OSError as error:  # a node with a full disk must still start, so that keys can be deleted
+            log.warning("%s cannot be written: %s", self._directory / name, error)
+            return False
+        return True
