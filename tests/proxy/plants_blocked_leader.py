@@ -8,8 +8,22 @@ PLANTS = (
     Plant(
         "blocked leader: a follower sees no outage",
         "replication/leadership/leader_watch.py",
-        "max(reported_s, leader_blocked_s)",
-        "reported_s",
+        "reported_s, leader_blocked_s,",
+        "reported_s,",
+        BLOCKED,
+    ),
+    Plant(
+        "frozen leader: the outage begins only when the follower gives that leader up",
+        "replication/leadership/leader_watch.py",
+        "leader_blocked_s, leader_silent_s), self.now_s",
+        "leader_blocked_s), self.now_s",
+        BLOCKED,
+    ),
+    Plant(
+        "frozen leader: heartbeats behind a large message count as an outage",
+        "replication/leadership/leader_watch.py",
+        "leader_silent_s = 0.0  #",
+        "pass  #",
         BLOCKED,
     ),
     Plant(

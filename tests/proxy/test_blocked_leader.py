@@ -4,8 +4,10 @@ from functools import partial
 
 import pytest
 
+from ironkv.request_rules.outage import FAILOVER_S
 from tests.support.proxy_outages import Outage
 from tests.support.virtual_cluster import Maker
+from tests.support.virtual_proxy import FAIL_FAST_PORT
 
 pytestmark = pytest.mark.extended
 
@@ -95,3 +97,53 @@ def test_answers_to_probes_alone_are_no_outage(make_cluster: Maker) -> None:
     assert outage.survivor.group.leader_watch.writes_wait_for_commit
     send_heartbeats(outage, 500, is_blocked=False)
     assert not outage.survivor.group.leader_watch.writes_wait_for_commit
+
+
+def freeze_majority(outage: Outage) -> None:
+    """Stop node1 and node3 as SIGSTOP does: their kernels still acknowledge the probes of node2."""
+    outage.cluster.nodes["node2"].links.is_busy = lambda peer: True
+    for name in ("node1", "node3"):
+        outage.cluster.nodes[name].pause()
+
+
+@pytest.mark.parametrize("way", ["proxy", "follower"])
+def test_writes_of_clients_that_leave_a_frozen_majority_are_dropped(make_cluster: Maker, way: str) -> None:
+    outage = Outage(make_cluster, way, 10_000)
+    freeze_majority(outage)
+    outage.cluster.advance(1_000 * FAILOVER_S + 200)
+    for _ in range(9):
+        outage.client = outage.connect()
+        outage.codes("RPUSH jobs job", ms=200)
+        outage.half_close()
+    outage.cluster.advance(300)
+    for node in outage.cluster.nodes.values():
+        node.resume()
+    outage.client = outage.connect()
+    assert outage.codes("RPUSH jobs job", ms=5_000) == [1]
+    assert outage.read("LLEN jobs") == 1
+
+
+def test_the_fail_fast_port_counts_the_silence_of_a_frozen_leader(make_cluster: Maker) -> None:
+    outage = Outage(make_cluster, "proxy", 10_000)
+    freeze_majority(outage)
+    outage.cluster.advance(1_000 * FAILOVER_S + 200)
+    outage.client = outage.proxy.client(port=FAIL_FAST_PORT)
+    assert outage.codes("INCR n", ms=300) == ["-CLUSTERDOWN"]
+
+
+@pytest.mark.parametrize("sign", ["answered probes", "a large message"])
+def test_a_follower_behind_a_slow_link_sees_no_outage(make_cluster: Maker, sign: str) -> None:
+    outage = Outage(make_cluster, "follower", 10_000)
+    cluster, follower = outage.cluster, outage.survivor
+    follower.links.is_busy = lambda peer: True
+    follower.links.is_transferring = sign == "a large message"
+    cluster.cut.add(("node1", "node2"))
+    outage.client.send("INCR n")
+    outage.half_close()
+    for _ in range(50):
+        if sign == "answered probes":
+            follower.peer_events.on_busy_heartbeat("node1", follower.core.term)
+        cluster.advance(100)
+        assert not follower.group.leader_watch.writes_wait_for_commit
+    cluster.heal()
+    assert outage.codes(ms=1_000) == [1]
