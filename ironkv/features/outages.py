@@ -41,8 +41,9 @@ class Outages(Feature):
         self._watch = self.group.leader_watch
         self._gate = PausedForCommit(self.group)
         self._stuck_since_s: float | None = None
-        """Monotonic time since which this node `_is_stuck` at the entry `_applied`; None if it is not."""
-        self._applied = 0
+        """Monotonic time since which this node `_is_stuck` at `_progress`; None if it is not."""
+        self._progress = 0, 0
+        """Applied index, and number of finished long scripts. A script that only reads applies no entry."""
         self._dropped: set[ReplyReceiver] = set()
         """Clients whose writes were dropped in this outage, so that no batch is searched for them again."""
         self.group.cron.every(0.0, self._follow_outage)
@@ -52,11 +53,12 @@ class Outages(Feature):
         now_s = group.cron.now_s
         # The entry that has ended an outage may itself have blocked the event loop for seconds.
         was_outage = self._stuck_since_s is not None and now_s - self._stuck_since_s >= FAILOVER_S
+        progress = group.machine.applied, group.ended_pins
         if not self._is_stuck:
             self._stuck_since_s = None
-        elif self._stuck_since_s is None or self._applied != group.machine.applied:
+        elif self._stuck_since_s is None or self._progress != progress:
             self._stuck_since_s = now_s - self._watch.commit_wait_ms / 1000
-        self._applied = group.machine.applied
+        self._progress = progress
 
         if was_outage or self._watch.is_outage:
             self._close_hung_up(is_last_look=not self._is_stuck)

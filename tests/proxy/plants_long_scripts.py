@@ -6,6 +6,13 @@ SUITES = ("tests/proxy/test_long_scripts.py",)
 
 PLANTS = [
     Plant(
+        "outage rule: the end of a script that only reads is no progress",
+        "replication/group.py",
+        "            self.ended_pins += 1\n",
+        "",
+        SUITES,
+    ),
+    Plant(
         "outage rule: a running script is no outage",
         "replication/writes/stuck_writes.py",
         "core.commit == core.last_index and slow_batch is None",

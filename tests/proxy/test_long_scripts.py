@@ -103,6 +103,28 @@ def test_a_script_shorter_than_an_outage_answers_a_client_that_has_half_closed(o
     assert outage.codes() == [1]
 
 
+@pytest.mark.parametrize("command", [b"EVAL", b"EVAL_RO"])
+def test_short_scripts_in_a_row_are_no_outage(outage: Outage, command: bytes) -> None:
+    """Two clients repeat a script of 0.4 s that only reads, and a third one half-closes, as `nc` does."""
+    leader = outage.cluster.leader()
+    leader.slow_down_scripts(401.3)  # so that no timer falls between two scripts
+    script = request(command, b"for i = 1, 3000000 do end return 1", b"0")
+    readers = [leader.client().raw(script) for _ in range(2)]
+    writers = []
+    for step in range(200):
+        if step in (80, 100, 120):
+            outage.client = outage.connect()
+            outage.client.send("RPUSH jobs job")
+            outage.half_close()
+            writers.append(outage.client)
+        outage.cluster.advance(50)
+        for reader in readers:
+            if reader.take():
+                reader.raw(script)
+    outage.cluster.advance(2_000)
+    assert [writer.take() for writer in writers] == [[1], [2], [3]]
+
+
 @pytest.mark.parametrize("place", ["gate", "batch"])
 def test_a_client_that_leaves_while_the_script_is_applied_leaves_no_copy(
     make_cluster: Maker, place: str
