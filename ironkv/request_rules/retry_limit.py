@@ -7,8 +7,8 @@ request, it remembers the Raft terms whose leaders received the request. After t
 gets an error instead of a third attempt. There are three refinements:
 
 - Several attempts in one term count once, so a broken connection does not use up the limit.
-- A term that ended with a leadership transfer does not count, because its leader was well enough to hand
-  over.
+- A term does not count if its leader has *survived* it: the leader has handed over, or has stepped down while
+  its event loop was running, for example because the followers were frozen.
 - A leader that is lost while a command such as BLPOP is blocked does not count, because the command was not
   running. The leader tells the sender when the command begins to wait.
 
@@ -41,14 +41,14 @@ NOT_READ: Final = NotAvailable("CLUSTERDOWN the leader was lost before it answer
 """Reply to a read that is not sent again, for example because its client may have left."""
 
 
-def is_exhausted(tried_in: Terms, term: int, transferred: Iterable[int]) -> bool:
+def is_exhausted(tried_in: Terms, term: int, survived: Iterable[int]) -> bool:
     """Return whether a request has lost too many leaders to be sent to the leader of `term`.
 
-    `tried_in` has the terms whose leaders received the request and did not answer. `transferred` has the
-    terms that are known to have ended with a leadership transfer. Those terms, and `term` itself, do not
+    `tried_in` has the terms whose leaders received the request and did not answer. `survived` has the
+    terms whose leaders are known to have survived them. Those terms, and `term` itself, do not
     count as lost.
     """
-    lost = tried_in.difference(transferred, [term])
+    lost = tried_in.difference(survived, [term])
     return len(lost) >= LOST_LEADERS_MAX
 
 

@@ -8,6 +8,7 @@ from typing import Any
 from ironkv.config.settings import LIVE
 from ironkv.replication.events import Event
 from ironkv.replication.group import Group
+from ironkv.replication.leadership.survived_terms import SurvivedTerms
 from ironkv.replication.leadership.transferred_terms import TransferredTerms
 from ironkv.replication.members.member_health import MemberHealth
 from ironkv.replication.reads.freshness_checks import FreshnessChecks
@@ -70,6 +71,7 @@ class Server:
         self.catch_up = StartupCatchUp(group, self.freshness_checks)
         self.member_health = MemberHealth(group, self.catch_up)
         self.transferred_terms = TransferredTerms(group)
+        self.survived_terms = SurvivedTerms(group, self.transferred_terms)
         self.admission = Admission(group)
         self.backpressure = Backpressure(group)
         self.reads = Reads(clients, self.admission, self.ticks)

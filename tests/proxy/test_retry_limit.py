@@ -140,6 +140,30 @@ def test_transfers_and_broken_links_do_not_count(
     assert app.take() == [1]
 
 
+@pytest.mark.parametrize("fault", ["frozen followers", "leader cut off"])
+def test_leaders_that_only_step_down_do_not_count(
+    cluster: Cluster, marks: Marks, app: Application, fault: str
+) -> None:
+    _pause_writes(cluster, 600_000)
+    app.send("INCR k")
+    for _ in range(3):
+        leader, followers = cluster.leader(), cluster.followers()
+        if fault == "leader cut off":
+            cluster.isolate(leader.id)
+        else:
+            for node in followers:
+                node.pause()
+        cluster.advance(2_000)
+        assert not leader.leading
+        cluster.heal()
+        for node in followers:
+            node.resume()
+        marks.await_leader()
+    _pause_writes(cluster, 0)
+    cluster.advance(100)
+    assert app.take() == [1]
+
+
 def test_waiting_does_not_count(cluster: Cluster, proxy: VirtualProxy, marks: Marks) -> None:
     requests = ("BLPOP q 0", "XREAD BLOCK 0 STREAMS s $", "WAIT 5 5000")
     clients = [proxy.client().send(request) for request in requests]

@@ -128,7 +128,7 @@ PLANTS = (
     Plant(
         "a leader that has handed over counts as lost",
         "request_rules/retry_limit.py",
-        "difference(transferred, [term])",
+        "difference(survived, [term])",
         "difference([term])",
         RETRY_LIMIT,
     ),

@@ -144,6 +144,21 @@ def test_transfers_do_not_count(cluster: Cluster, marks: Marks) -> None:
 
 
 @pytest.mark.extended
+def test_leaders_that_only_step_down_do_not_count(cluster: Cluster, marks: Marks) -> None:
+    _hold_writes(cluster)
+    client = cluster.nodes[SENDER].client().send("INCR k")
+    for _ in range(3):
+        leader = cluster.advance(100).leader()
+        cluster.cut |= {(name, leader.id) for name in cluster.names}
+        cluster.advance(2_000)
+        assert not leader.leading
+        cluster.heal()
+        marks.await_leader()
+    _release_writes(cluster)
+    assert client.take() == [1]
+
+
+@pytest.mark.extended
 def test_broken_links_do_not_count(cluster: Cluster, marks: Marks) -> None:
     _hold_writes(cluster)
     client = cluster.nodes[SENDER].client().send("INCR k")

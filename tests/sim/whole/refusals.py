@@ -19,9 +19,9 @@ def is_refusal(reply: Any) -> bool:
     return isinstance(reply, Error) and str(NOT_REPEATED) in str(reply)
 
 
-def check_refusal(who: str, terms: Iterable[int], current: int, transferred: Iterable[int]) -> None:
+def check_refusal(who: str, terms: Iterable[int], current: int, survived: Iterable[int]) -> None:
     """Check that a request may be refused, given the `terms` in which its sender may have sent it."""
-    lost = {*terms} - {*transferred, current}
+    lost = {*terms} - {*survived, current}
     must(len(lost) >= 2, f"{who} is told that two leaders were lost, but only those of {sorted(lost)} were")
 
 
@@ -30,4 +30,4 @@ def check_refusal_of_node(who: str, computer: Computer, since: int) -> None:
     if (process := computer.process) is not None:
         current = process.driver.core.term
         terms = [term for term in computer.cluster.checks.leaders if since <= term <= current]
-        check_refusal(who, terms, current, process.server.transferred_terms)
+        check_refusal(who, terms, current, process.server.survived_terms)
