@@ -14,13 +14,15 @@ A client is *stalled* if it has unread replies or is blocked, and its buffers ha
 
 In the first case, the rest of a pipeline that waits for its client to read does not count either. Under the
 default limit, neither do the complete requests that a spared client has queued: they drain by themselves, and
-the node stops reading from a client that has 1 MB of them.
+the node stops reading from a client that has 1 MB of them. Requests that a follower has forwarded are spared
+like replies, because they may have taken effect.
 Subscribers and clients without a login are never spared, because their output can grow without an end.
 """
 
 from collections.abc import Mapping
 from typing import Final
 
+from ironkv.features.forwarding.forwarded_client import ForwardedClient
 from ironkv.features.memory import machine_memory
 from ironkv.server.client import Client
 from ironkv.server.connection import Connection
@@ -55,6 +57,8 @@ class SparedReplies:
                 unsent += _unread_pipeline(client)
             if is_default:
                 unsent += client.queue_memory
+            if (forwarded := client.state(ForwardedClient)) is not None:
+                unsent += forwarded.memory
             if not unsent:
                 continue
             last_size, since_s = before.get(client.id, (0, now_s))
