@@ -204,6 +204,29 @@ def test_half_a_request_goes_along(proxy: VirtualProxy, app: Application) -> Non
     assert app.raw(wire[-1000:]).ask("STRLEN k") == [b"OK", 2 * LARGE_BULK]
 
 
+@pytest.mark.parametrize("pending", ["request", "transaction"])
+@pytest.mark.parametrize("fits", [True, False])
+def test_a_large_request_goes_along_only_if_its_copies_fit(
+    cluster: Cluster, pending: str, fits: bool
+) -> None:
+    old = VirtualProxy(cluster, maxmemory_clients=(8 if fits else 2) << 20)
+    app = old.client()
+    app.ask("PING")
+    request = encode([b"SET", b"k", bytes(1 << 20)])
+    first, rest = (
+        (request[:-9], request[-9:]) if pending == "request" else (b"MULTI\r\n" + request, b"EXEC\r\n")
+    )
+    app.raw(first)
+    replacement = Replacement(old)
+    for _ in range(5):
+        replacement.step()
+    assert len(replacement.passed) == fits
+    app.raw(rest)
+    replacement.finish()
+    assert [len(each) > 1 << 20 for each in replacement.passed] == [fits]
+    assert app.ask("STRLEN k")[-2:] == [b"OK" if pending == "request" else [b"OK"], 1 << 20]
+
+
 def test_a_parser_can_be_continued_at_every_byte() -> None:
     requests = [[b"SET", b"k", b"a\r\nb"], [b"PING"], [b"GET", b""]]
     wire = encode(requests[0]) + b"PING\r\n" + encode(requests[2])
