@@ -100,8 +100,8 @@ def _warn_of_unused_data(settings: Settings) -> None:
     """Warn of files in the data directory that look like the node's data, but that the node ignores."""
     for path in _files_of_redis(settings):
         logging.warning(
-            "%s is a Redis file that IronKV never updates, not even with BGSAVE. For backups, use `ironkv "
-            "backup`",
+            "%s is a Redis file that IronKV never updates, so SAVE and BGSAVE fail until you move it away. "
+            "For backups, use `ironkv backup`",
             path,
         )
     directory = Path(settings.node.data_dir)

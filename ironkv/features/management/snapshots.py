@@ -3,7 +3,13 @@
 All of them work with snapshots of this node. Unlike in Redis, durability does not depend on them, because
 every acknowledged write is already in the *journal*, which is the Raft log on disk. A snapshot only makes the
 next restart faster, and allows old entries to be removed from the journal.
+
+No snapshot is a `dump.rdb`. If the node has taken over the directory of a Redis, a backup job that sends SAVE
+and then copies that file would copy the same old data for ever. So the three commands fail while Redis's
+files are there. The node does not rename the files, because a Redis that is started there again needs them.
 """
+
+import logging
 
 from ironkv.errors import OUT_OF_MEMORY, CommandError, CommandSyntaxError
 from ironkv.features.health.last_backup import LastBackup
@@ -16,6 +22,9 @@ from ironkv.server.server import Fields, Server
 from ironkv.state.commands.arguments import integer
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args
+from ironkv.system.file_status import exists
+
+log = logging.getLogger(__name__)
 
 
 class Snapshots(Feature):
@@ -35,6 +44,7 @@ class Snapshots(Feature):
     @serves("SAVE")
     def save(self, client: Client, args: Args) -> Reply:
         """Take a snapshot, and reply OK once it is on disk. Other clients are served meanwhile."""
+        self._refuse_beside_redis()
         return self.group.persistence.save()
 
     @serves("BGSAVE")
@@ -58,6 +68,7 @@ class Snapshots(Feature):
 
         Raises CommandError.
         """
+        self._refuse_beside_redis()
         # Within a transaction, a snapshot would hold a part of an entry.
         if not client.in_exec and not self.group.persistence.is_saving:
             try:
@@ -69,6 +80,19 @@ class Snapshots(Feature):
                 return b"started"
         self.group.persistence.save_soon()
         return b"scheduled"
+
+    def _refuse_beside_redis(self) -> None:
+        """Raise CommandError if the data directory has a file that Redis would have updated now."""
+        directory = self.group.persistence.directory.path
+        for name in self.settings.redis_files:
+            if name and exists(directory / name):
+                reason = (
+                    f"{name} in the data directory is a file of Redis, which IronKV never updates, so a "
+                    "copy of it is no backup. Use `ironkv backup` or `redis-cli --rdb`, and move the file "
+                    "away"
+                )
+                log.warning("refusing to save: %s", reason)  # a cron job may ignore the reply
+                raise CommandError(f"ERR {reason}")
 
     @serves("LASTSAVE")
     def lastsave(self, client: Client, args: Args) -> Reply:

@@ -74,3 +74,23 @@ def test_a_request_fails_if_the_state_is_fetched_again(cluster: Cluster) -> None
         node.persistence.refetch(index)
     cluster.advance(10)
     assert saver.take() == [f"-{RECEIVING}"]
+
+
+@pytest.mark.parametrize("name", ["dump.rdb", "appendonlydir"])
+@pytest.mark.parametrize("command", ["SAVE", "BGSAVE", "BGSAVE SCHEDULE", "BGREWRITEAOF"])
+def test_a_backup_job_of_redis_fails_beside_the_old_files(
+    make_cluster: Maker, name: str, command: str
+) -> None:
+    node = make_cluster(1).boot().elect()
+    node.settings.redis_files = "dump.rdb", "appendonlydir"
+    file = node.persistence.directory.path / name
+    file.write_bytes(b"old")
+    client = node.client()
+    [error] = client.ask(command)
+    assert error.startswith(f"-ERR {name} in the data directory is a file of Redis")
+    assert file.read_bytes() == b"old"
+
+    file.unlink()
+    client.send(command)
+    node.cluster.advance(1_000)
+    assert client.take()[0].startswith((b"OK", b"Background"))
