@@ -6,7 +6,7 @@ There are two kinds:
   `+switch-master`.
 - A client that has sent CLIENT MAINT_NOTIFICATIONS ON gets the RESP3 push message `MOVING`, with another
   node's address. The client library opens its new connections at that address for `VALID_S` seconds, and then
-  returns to its configured address.
+  returns to its configured address. Only a library that is known to return gets the message.
 
 A node sends `MOVING` when it loses the leadership, and names the new leader. If followers forward writes
 (`on_follower_write = forward`), clients can stay on a follower, so a node sends `MOVING` only before it
@@ -28,8 +28,14 @@ from ironkv.state.commands.table import Args
 
 SWITCH_MASTER: Final = b"+switch-master"
 VALID_S: Final = 30
+RETURNS_TO_ITS_URL: Final = b"redis-py"
+"""The client library that gets `MOVING`, by its name in CLIENT SETINFO.
+
+ioredis and node-redis ask for the message too, but keep the new address for good, and fail when that node
+dies. Add a library only with a test like `tests/clients/test_moving.py`.
+"""
 USES_ONLY_HOST: Final = b"redis-py"
-"""Client library that ignores the port of the new address, by its name in CLIENT SETINFO."""
+"""Client library that ignores the port of the new address."""
 
 
 class WantsMoving(State):
@@ -133,6 +139,7 @@ class Announcements(Feature):
             if (
                 state
                 and client.proto == 3
+                and client.lib_name.startswith(RETURNS_TO_ITS_URL)
                 and (is_same_port or not client.lib_name.startswith(USES_ONLY_HOST))
             ):
                 endpoint = f"{host}:{port}".encode() if state.wants_address else None

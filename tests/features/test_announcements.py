@@ -20,9 +20,12 @@ def test_clients_that_follow_redirects_get_the_leaders_address(make_cluster: Mak
     ("mode", "port", "library", "moves"),
     [
         ("reject", 7002, "redis-py", False),
-        ("reject", 7002, "go-redis(,go1.24)", True),
         ("reject", 7001, "redis-py", True),
-        ("forward", 7001, "go-redis(,go1.24)", False),
+        ("reject", 7001, "redis-py(django-redis_v6.0.0)", True),
+        ("readonly", 7001, "ioredis", False),
+        ("readonly", 7001, "node-redis", False),
+        ("reject", 7001, "an-untested-library", False),
+        ("forward", 7001, "redis-py", False),
     ],
 )
 def test_clients_stay_if_moving_would_not_help(
@@ -46,9 +49,9 @@ def test_stopping_node_sends_its_clients_to_an_announced_address(make_cluster: M
     cluster.elect("node2")
     node = cluster.nodes["node1"]
     client = node.client()
-    client.ask("HELLO 3", "CLIENT MAINT_NOTIFICATIONS ON")
+    client.ask("HELLO 3", "CLIENT SETINFO LIB-NAME redis-py", "CLIENT MAINT_NOTIFICATIONS ON")
     assert not node.features.announcements.send_away()
-    node.address_book._announced = {"node2": ("db2.example", 6379), "node3": ("db3.example", 6379)}
+    node.address_book._announced = {f"node{n}": (f"db{n}.example", 6379) for n in (1, 2, 3)}
     node.address_book.set_members(node.address_book.rules, node.address_book.applied)
     assert node.features.announcements.send_away()
     cluster.advance(10)
@@ -61,7 +64,7 @@ def test_former_leader_sends_its_clients_to_the_next_one(make_cluster: Maker) ->
     old.address_book.clients.update(node1=("10.0.0.1", 7001), node2=("10.0.0.2", 7001))
     told, without_address, silent, off = (old.client() for _ in range(4))
     for client in (told, without_address, silent, off):
-        client.ask("HELLO 3")
+        client.ask("HELLO 3", "CLIENT SETINFO LIB-NAME redis-py")
     assert told.ask("CLIENT MAINT_NOTIFICATIONS ON moving-endpoint-type external-ip") == [b"OK"]
     assert without_address.ask("CLIENT MAINT_NOTIFICATIONS ON moving-endpoint-type none") == [b"OK"]
     assert off.ask("CLIENT MAINT_NOTIFICATIONS ON", "CLIENT MAINT_NOTIFICATIONS OFF") == [b"OK", b"OK"]
