@@ -99,7 +99,7 @@ def _scraped(node: Node) -> Iterator[None]:
 
     def scrape() -> None:
         while not over.wait(1.0):
-            with urllib.request.urlopen(
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(
                 f"http://127.0.0.1:{node.settings.http_port}/metrics", timeout=10
             ) as a:
                 a.read()

@@ -23,8 +23,9 @@ VOLUME /data
 EXPOSE 6379
 STOPSIGNAL SIGTERM
 # A node checks the data files before it opens a port, which can take long. The first success ends the start period.
+# The empty ProxyHandler keeps the request from going to HTTP_PROXY.
 HEALTHCHECK --interval=10s --timeout=3s --start-period=24h --retries=3 \
-    CMD ["python3", "-c", "import os, urllib.request as r; r.urlopen('http://127.0.0.1:%s/livez' % os.environ.get('IRONKV_HTTP_PORT', 8379), timeout=2)"]
+    CMD ["python3", "-c", "import os, urllib.request as r; r.build_opener(r.ProxyHandler({})).open('http://127.0.0.1:%s/livez' % os.environ.get('IRONKV_HTTP_PORT', 8379), timeout=2)"]
 ENTRYPOINT ["entrypoint.sh"]
 # This file turns protected mode off. Arguments of `docker run` replace it, so a node with other settings stays protected.
 # The exception is the command `redis-server`, which behaves as in Redis's image.

@@ -280,7 +280,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # The pod of a job cannot change, so another pod needs another name.
-  name: ironkv-found-88cd24
+  name: ironkv-found-e859d7
   namespace: ironkv
   labels:
     app.kubernetes.io/instance: ironkv
@@ -319,7 +319,8 @@ spec:
           )
           context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
           context.load_verify_locations(account + "ca.crt")
-          answer = urllib.request.urlopen(request, timeout=30, context=context)
+          direct = urllib.request.ProxyHandler({})  # Python ignores ranges in NO_PROXY, and would use HTTPS_PROXY
+          answer = urllib.request.build_opener(direct, urllib.request.HTTPSHandler(context=context)).open(request, timeout=30)
           print(json.load(answer)["metadata"].get("annotations", {}).get("ironkv/founded", "false"))' "$@"
           }
           has_leader() { case $(ask members --json) in *'"role": "leader"'*) ;; *) return 1 ;; esac; }

@@ -19,7 +19,8 @@ request = urllib.request.Request(
 )
 context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 context.load_verify_locations(account + "ca.crt")
-answer = urllib.request.urlopen(request, timeout=30, context=context)
+direct = urllib.request.ProxyHandler({})  # Python ignores ranges in NO_PROXY, and would use HTTPS_PROXY
+answer = urllib.request.build_opener(direct, urllib.request.HTTPSHandler(context=context)).open(request, timeout=30)
 print(json.load(answer)["metadata"].get("annotations", {}).get("ironkv/founded", "false"))' "$@"
 }
 has_leader() { case $(ask members --json) in *'"role": "leader"'*) ;; *) return 1 ;; esac; }
