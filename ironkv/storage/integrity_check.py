@@ -22,6 +22,7 @@ from ironkv.storage import lmdb_walk
 from ironkv.storage.advice import after_damage
 from ironkv.storage.directory import locked, release
 from ironkv.storage.lmdb_env import check_mappable
+from ironkv.storage.lmdb_pages import MAGIC
 from ironkv.system.child_python import start_module
 from ironkv.system.file_status import exists
 
@@ -29,6 +30,8 @@ PARTS: Final = ("journal", "snapshots")
 DATA: Final = "data.mdb"
 HEADER: Final = 16
 """Size of a page's header in bytes."""
+HEADER_OF_LMDB_1: Final = 24
+"""The same in the format of LMDB 1.0 (`lmdb_pages`)."""
 _META: Final = Struct("=IIQQI44s48sQQ")
 """Magic, version, address, map size, page size, two table descriptions, last page, transaction number."""
 STEP_BYTES: Final = 4 << 20
@@ -112,11 +115,13 @@ def damage_of_metas(file: Path) -> str:
     """
     with file.open("rb") as opened:
         try:
-            head = os.pread(opened.fileno(), _META.size, HEADER)
+            is_lmdb_1 = os.pread(opened.fileno(), 4, HEADER_OF_LMDB_1) == MAGIC.to_bytes(4, "little")
+            header = HEADER_OF_LMDB_1 if is_lmdb_1 else HEADER
+            head = os.pread(opened.fileno(), _META.size, header)
             if len(head) < _META.size:
                 return "it is truncated"
             first = _META.unpack(head)
-            second = os.pread(opened.fileno(), _META.size, first[4] + HEADER)
+            second = os.pread(opened.fileno(), _META.size, first[4] + header)
         except OSError as error:
             if error.errno != errno.EIO:
                 raise OSError(error.errno, error.strerror, str(file)) from None

@@ -31,6 +31,8 @@ from ironkv.storage.flush import sync_directory
 from ironkv.storage.lmdb_walk import LMDB_SYSTEM_ERRORS
 from ironkv.system.file_status import exists
 
+LIB_VERSION: Final = 0
+"""Major version of the LMDB that writes new files. Otherwise LMDB_DEFAULT_LIB_VERSION would choose it."""
 LOCK_BYTES: Final = 8192
 """Size of LMDB's lock file for 126 readers."""
 SHARED_MEMORY: Final = "/dev/shm"
@@ -48,11 +50,14 @@ def open_env(
     map_size = _fitting(map_size, path / "data.mdb")
     if not readonly and not exists(path / "data.mdb"):
         _make(path, map_size, tables, in_place=in_place)
+    # A file's own format chooses the version. LMDB would fill an empty file like a new one.
+    is_empty = exists(path / "data.mdb") and not (path / "data.mdb").stat().st_size
     with nullcontext(path) if readonly else _with_lock_in_memory(path) as directory:
         try:
             environment = lmdb.open(
                 bytes(directory), map_size=map_size, max_dbs=len(tables), subdir=True, max_spare_txns=4,
                 max_readers=126, readonly=readonly, lock=not readonly, create=False,
+                lib_version=LIB_VERSION if is_empty else None,
             )  # fmt: skip
         except lmdb.Error as error:
             reason = str(error).removeprefix(f"{directory}: ")  # the operator does not know that directory
@@ -128,7 +133,9 @@ def _make(path: Path, map_size: int, tables: tuple[bytes, ...], *, in_place: boo
     # LMDB would map a sparse file, and on a full disk its first write there would crash the process (SIGBUS).
     (temporary / "lock.mdb").write_bytes(bytes(LOCK_BYTES))
     check_mappable(temporary / "lock.mdb")
-    with lmdb.open(bytes(temporary), map_size=map_size, max_dbs=len(tables), lock=False) as environment:
+    with lmdb.open(
+        bytes(temporary), map_size=map_size, max_dbs=len(tables), lock=False, lib_version=LIB_VERSION
+    ) as environment:
         for table in tables:
             environment.open_db(table)
         environment.sync(True)

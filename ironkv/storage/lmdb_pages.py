@@ -12,6 +12,11 @@ The second tree of the newer meta page maps the name of each table to its tree. 
 the number of a child page in place of the value's size. A large value has pages of its own, and its node has
 the number of the first. Source: mdb.c of LMDB 0.9, for 64-bit little-endian machines.
 
+IronKV creates files only with LMDB 0.9 (`LIB_VERSION`). But version 1.0.0rc2 left that choice to the variable
+LMDB_DEFAULT_LIB_VERSION, so a file may have the format of LMDB 1.0. There, a transaction u64 follows the
+page's number, offsets count from the end of the header, a key is padded to an even size, and the name of a
+table ends with a zero byte.
+
 The caller must verify each record, because pages have no checksums.
 """
 
@@ -20,13 +25,15 @@ import os
 import struct
 from bisect import bisect_right
 from collections.abc import Iterator
+from itertools import product
 from pathlib import Path
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 
 import lmdb
 
 from ironkv.errors import FatalError
+from ironkv.storage.lmdb_env import LIB_VERSION
 
 GAP: Final = (b"", b"")
 """Stand-in for an unknown number of lost records. No real key is empty."""
@@ -34,11 +41,20 @@ PAGE_SIZES: Final = (4096, 8192, 16384, 32768, 65536)
 SLICE_BYTES: Final = 1 << 20
 """Bytes after which `check_pages` yields."""
 
-_HEADER: Final = Struct("<Q2xHH2x")
-_META: Final = Struct("<16xI20xI44x48s8xQ")
+
+class _Layout(NamedTuple):
+    header: Struct
+    origin: int
+    """Position in a page from which its offsets count."""
+    key_alignment: int
+
+
+_LAYOUTS: Final = (_Layout(Struct("<Q2xHH2x"), 0, 1), _Layout(Struct("<Q10xHH2x"), 24, 2))
+"""Layouts of LMDB 0.9 and 1.0."""
+_META: Final = Struct("<I20xI44x48s8xQ")
 _TREE: Final = Struct("<32xQQ")
 _NODE: Final = Struct("<IHH")
-_MAGIC: Final = 0xBEEFC0DE
+MAGIC: Final = 0xBEEFC0DE
 _NO_PAGE: Final = (1 << 64) - 1
 _BRANCH: Final = 1
 _LEAF: Final = 2
@@ -53,7 +69,8 @@ def read_table(file: Path, name: bytes) -> Iterator[tuple[bytes, bytes]]:
     """
     with file.open("rb", buffering=0) as opened:
         reader = _TreeReader(opened.fileno())
-        tree = dict(reader.records(reader.tables)).get(name, b"") if reader.tables else b""
+        trees = dict(reader.records(reader.tables)) if reader.tables else {}
+        tree = trees.get(name) or trees.get(name + b"\0", b"")
         if len(tree) != _TREE.size:
             raise FatalError(
                 f"{file} has lost the list of its tables, so nothing can be read from it. Use the data "
@@ -69,7 +86,9 @@ def copy_readable(file: Path, tables: tuple[bytes, ...], into: Path) -> None:
     be written.
     """
     map_size = 4 * file.stat().st_size + (1 << 20)
-    with lmdb.open(bytes(into), map_size=map_size, max_dbs=len(tables), sync=False, lock=False) as copy:
+    with lmdb.open(
+        bytes(into), map_size=map_size, max_dbs=len(tables), sync=False, lock=False, lib_version=LIB_VERSION
+    ) as copy:
         for name in tables:
             with copy.begin(write=True, db=copy.open_db(name)) as txn:
                 for key, record in read_table(file, name):
@@ -108,15 +127,18 @@ class _TreeReader:
         self._visited: set[int] = set()
         """Pages that were read. A damaged page number may form a cycle."""
         self._page_size = 0
+        self._layout = _LAYOUTS[0]
         self.tables = b""
         """Tree of the tables' names; empty if both meta pages are lost."""
         newest = -1
-        for at in (0, *PAGE_SIZES):  # the place of the second meta page depends on the page size
-            meta = self._read(at, _META.size) or bytes(_META.size)
+        # The place of the second meta page depends on the page size.
+        for layout, at in product(_LAYOUTS, (0, *PAGE_SIZES)):
+            meta = self._read(at + layout.header.size, _META.size) or bytes(_META.size)
             magic, page_size, tables, transaction = _META.unpack(meta)
-            if magic == _MAGIC and page_size in PAGE_SIZES and at in (0, page_size) and transaction > newest:
+            if magic == MAGIC and page_size in PAGE_SIZES and at in (0, page_size) and transaction > newest:
                 newest = transaction
                 self._page_size = page_size
+                self._layout = layout
                 self.tables = tables
 
     def records(self, tree: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -132,13 +154,16 @@ class _TreeReader:
     def _below(self, number: int, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yield the records of a page and of its children, or only those with keys above `after`."""
         page = self._read(number * self._page_size, self._page_size) or bytes(self._page_size)
-        own_number, kind, end = _HEADER.unpack_from(page)
-        is_valid = own_number == number and kind in (_BRANCH, _LEAF) and _HEADER.size < end <= len(page)
+        header, origin, _ = self._layout
+        own_number, kind, end = header.unpack_from(page)
+        end += origin
+        is_valid = own_number == number and kind in (_BRANCH, _LEAF) and header.size < end <= len(page)
         if not is_valid or number in self._visited:
             yield GAP
             return
         self._visited.add(number)
-        nodes = struct.unpack_from(f"<{(end - _HEADER.size) // 2}H", page, _HEADER.size)
+        offsets = struct.unpack_from(f"<{(end - header.size) // 2}H", page, header.size)
+        nodes = [origin + offset for offset in offsets]
         if after:
             keyless = int(kind == _BRANCH)  # the first node of a branch stands for all lower keys
             nodes = nodes[bisect_right(nodes, after, keyless, key=lambda at: _key_at(page, at)) - keyless :]
@@ -153,12 +178,12 @@ class _TreeReader:
     def _record(self, page: bytes, node_at: int) -> tuple[bytes, bytes]:
         size, flags, key_size = _NODE.unpack_from(page, node_at)
         key_at = node_at + _NODE.size
-        value_at = key_at + key_size
-        key = page[key_at:value_at]
+        key = page[key_at : key_at + key_size]
+        value_at = key_at + key_size + key_size % self._layout.key_alignment
         if not flags & _LARGE:
             return key, page[value_at : value_at + size]
         first_page = int.from_bytes(page[value_at : value_at + 8], "little")
-        return key, self._large_value(first_page * self._page_size + _HEADER.size, size)
+        return key, self._large_value(first_page * self._page_size + self._layout.header.size, size)
 
     def _large_value(self, at: int, size: int) -> bytes:
         return self._read(at, size)

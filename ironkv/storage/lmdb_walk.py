@@ -51,7 +51,7 @@ def _walk(path: Path, step_bytes: int, pipe: int) -> None:
         with environment.begin() as txn:
             names = list(txn.cursor().iternext(values=False))
         for name in names:
-            table = environment.open_db(name, create=False)
+            table = environment.open_db(name.removesuffix(b"\0"), create=False)  # LMDB 1.0 appends that
             with environment.begin(db=table, buffers=True) as txn:
                 stat: dict[str, Any] = dict(txn.stat(table))
                 left = int(stat["entries"])
