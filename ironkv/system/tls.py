@@ -15,7 +15,8 @@ import logging
 import os
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Self
@@ -165,6 +166,21 @@ def _load(context: ssl.SSLContext, files: Files, own: OwnCertificate) -> None:
         log.warning("%s %s is readable by all users: restrict its permissions", own.key_setting, own.key_path)
 
 
+@contextmanager
+def _naming_bad_pem() -> Iterator[None]:
+    """Replace OpenSSL's message for a file that it cannot parse, which is only `PEM lib`."""
+    try:
+        yield
+    except ssl.SSLError as error:
+        if "PEM lib" not in str(error):
+            raise
+        raise ssl.SSLError(
+            error.errno,
+            "a certificate or the key is missing, cut off or not in PEM format. Each must have its own BEGIN "
+            "and END lines",
+        ) from error
+
+
 def load_certificate(
     context: ssl.SSLContext,
     certificate: str | Path,
@@ -172,13 +188,17 @@ def load_certificate(
     password: Callable[[], str] | str | None = None,
 ) -> None:
     """Load a user's certificate and its key, which may be in the same file. Raises OSError."""
-    with pem_file(certificate) as certificate_file, pem_file(key or certificate) as key_file:
+    with (
+        _naming_bad_pem(),
+        pem_file(certificate) as certificate_file,
+        pem_file(key or certificate) as key_file,
+    ):
         context.load_cert_chain(certificate_file, key_file, password)
 
 
 def load_authorities(context: ssl.SSLContext, path: str | Path) -> None:
     """Trust the certificate authorities in a user's file. Raises OSError."""
-    with pem_file(path) as file:
+    with _naming_bad_pem(), pem_file(path) as file:
         context.load_verify_locations(file)
 
 
@@ -188,7 +208,7 @@ def verifying_context(authority: str | None, folder: str | None = None) -> ssl.S
     It accepts the same certificates as the nodes and redis-cli. By default, Python would refuse a CA from a
     plain `openssl req -x509`, and would trust an intermediate CA without its root. Raises OSError.
     """
-    with pem_file(authority) as file:
+    with _naming_bad_pem(), pem_file(authority) as file:
         context = ssl.create_default_context(cafile=file, capath=folder)
     context.verify_flags &= ~(ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN)
     return context

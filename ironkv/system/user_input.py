@@ -58,18 +58,23 @@ def parse_float(text: str) -> float | str:
     return text if re.fullmatch(THOUSANDS, text) else float(text)
 
 
+def separate_pem_blocks(text: bytes) -> bytes:
+    """Begin each certificate or key on a new line. `cat` joins two files if the first lacks a line break."""
+    return re.sub(rb"(?<=-----)[ \t]*(?:\xef\xbb\xbf)?(?=-----BEGIN )", b"\n", text)
+
+
 @contextlib.contextmanager
 def pem_file(path: str | Path | None) -> Iterator[Any]:
     """Yield a name under which OpenSSL can read a certificate or a key; None without a path. Raises OSError.
 
     The `ssl` module loads a key only from a file. So a file in another encoding is copied to a file without
-    a name, which on Linux exists only in memory.
+    a name, which on Linux exists only in memory. So is a file that needs `separate_pem_blocks`.
     """
     if not path or not os.path.isfile(path):  # a pipe can be read only once
         yield path or None
         return
     data = Path(path).read_bytes()
-    text = as_utf8(data)
+    text = separate_pem_blocks(as_utf8(data))
     if text == data:
         yield path
         return
