@@ -124,6 +124,26 @@ def short_array(reply: Reply) -> list[Any] | None:
     return row
 
 
+def as_returned(reply: Reply) -> Reply:
+    """Return what a script in RESP2 would make of `reply` by returning it, without a detour through Lua.
+
+    Raises TypeError if `reply` has anything but collections, strings, nulls, scores and exact integers.
+    """
+    if reply is None or type(reply) is bytes or (type(reply) is int and -EXACT <= reply <= EXACT):
+        return reply
+    if type(reply) is float:
+        return format_float(reply)
+    if type(reply) is ByProtocol:
+        return as_returned(reply.value_for(2))
+    if isinstance(reply, dict):
+        reply = Pairs(reply.items())
+    if isinstance(reply, Pairs):
+        reply = list(chain.from_iterable(reply))
+    if not (isinstance(reply, list) or type(reply) is tuple):
+        raise TypeError(type(reply))
+    return [*reply] if {*map(type, reply)} <= _TEXTS_AND_NULL else [*map(as_returned, reply)]
+
+
 def room_for(reply: Reply) -> int:
     """Estimate how many bytes of Lua's memory a reply will take. The estimate is rather too high."""
     if type(reply) is bytes:

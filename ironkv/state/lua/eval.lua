@@ -5,7 +5,7 @@ local globals, behind, reply_of, compile, is_text = S.globals, S.behind, S.reply
 local getinfo, pcall, rawget, rawset, select, sub, tostring, type, xpcall =
   debug.getinfo, pcall, rawget, rawset, select, string.sub, tostring, type, xpcall
 
-local FAILED, STOPPED, MALFORMED = 1, 2, 3 -- as in interpreter.py
+local FAILED, STOPPED, MALFORMED, PASSED = 1, 2, 3, 4 -- as in interpreter.py
 local OUT_OF_MEMORY = "not enough memory"
 
 -- Return the part of an error's text that the host gets. Decoding a longer one could take seconds.
@@ -34,6 +34,7 @@ local function run(f, keys, argv)
   S.begin()
   globals.KEYS, globals.ARGV = keys, argv
   local ok, value, kind = xpcall(f, on_error)
+  if ok and value == S.PASSED then return "", PASSED end
   if ok then
     ok, value, kind = pcall(reply_of, value)
     if kind then return value, kind end

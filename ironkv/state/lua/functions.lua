@@ -115,11 +115,13 @@ end
 -- Return a function that calls a library's function like a script, with its arguments in KEYS and ARGV.
 function S.function_of(digest, name)
   local f = libraries[digest][name]
-  return function()
+  local function call()
     local keys, argv = globals.KEYS, globals.ARGV
     globals.KEYS, globals.ARGV = nil, nil
     return (f(keys, argv)) -- not a tail call: Lua would attribute it to the library
   end
+  S.passes_on[call] = true
+  return call
 end
 
 function S.forget() libraries = {} end

@@ -28,7 +28,7 @@ from lupa import lua51
 from ironkv.errors import CommandError, LimitExceeded, ReplyError
 from ironkv.resp.doubles import format_float
 from ironkv.resp.replies import OK, ByProtocol, Reply
-from ironkv.state.lua.conversion import ToLua, error_of, read_written, room_for, short_array
+from ironkv.state.lua.conversion import ToLua, as_returned, error_of, read_written, room_for, short_array
 from ironkv.state.lua.varargs import split_parameters
 
 log = logging.getLogger(__name__)
@@ -72,9 +72,9 @@ LUA_FILES: Final = (
 )  # fmt: skip
 """Files that build the sandbox, in this order."""
 
-_WRITTEN, _FAILED, _STOPPED, _MALFORMED = range(4)
+_WRITTEN, _FAILED, _STOPPED, _MALFORMED, _PASSED = range(5)
 """Kinds of results, as in eval.lua."""
-_OK, _ABORTED, _BAD_ARGUMENT, _ERROR, _LONG, _ARRAY = 0.5, 1.5, 2.5, 3.5, 4.5, 5.5
+_OK, _ABORTED, _BAD_ARGUMENT, _ERROR, _LONG, _ARRAY, _HELD = 0.5, 1.5, 2.5, 3.5, 4.5, 5.5, 6.5
 """Numbers before unusual replies, as in redis_api.lua. No command returns such a number to Lua."""
 _DIGITS: Final = {number: b"%d" % number for number in range(-1, 10)}
 _LEVELS: Final = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
@@ -114,6 +114,8 @@ class Interpreter:
         self._failed = b""
         """Name of the last command that failed."""
         self._proto = 2
+        self._held: Reply = None
+        """Large reply of a command, which stays outside of Lua if the script only returns it."""
         self._log: list[tuple[int, bytes]] = []
         self._scripts: dict[bytes, Any] = {}
         """Compiled scripts, by digest."""
@@ -246,6 +248,8 @@ class Interpreter:
             result = self._enter(self._run_short, (function, len(keys), *args))
         else:
             result = self._enter(self._run, (function, self._table(keys), self._table(argv)))
+        held = self._held
+        self._held = None
         if self._log or self._used() > self._collects_above:
             self._tidy()
         if type(result) is not tuple:
@@ -253,6 +257,8 @@ class Interpreter:
         value, kind, *place = result
         if kind == _WRITTEN:
             return read_written(value)
+        if kind == _PASSED:
+            return held
         if any(place):
             where = place[0]
             if where.endswith(b":-1"):
@@ -358,6 +364,8 @@ class Interpreter:
         host = {
             b"call": self._call,
             b"call_many": self._call_many,
+            b"pass_held": self._pass_held,
+            b"take_held": self._take_held,
             b"exceeded": self._exceeded,
             b"may": self._may,
             b"poll": self._poll,
@@ -430,14 +438,39 @@ class Interpreter:
                 reply = reply.value_for(self._proto)
             if self._proto == 2 and (row := short_array(reply)) is not None:
                 return _ARRAY, *row
-            if not self._has_room(room_for(reply)):
+            size = room_for(reply)
+            if not self._has_room(size):
                 return _ABORTED  # Lua cannot report a failed allocation in lupa
             if isinstance(reply, ReplyError):
                 return _ERROR, str(reply).encode("utf-8", "surrogateescape")
+            if size >= LONG_BYTES and self._proto == 2:
+                self._held = reply
+                return _HELD
             return _LONG, self._to_lua(reply, self._proto)
         except BaseException as problem:
             if self._problem is None:  # else Lua reports the exception that a poll raised inside it
                 self._problem = problem
+            return _ABORTED
+
+    def _pass_held(self) -> bool:
+        """Make the reply for which `_call` has returned `_HELD` the script's reply, if that is possible."""
+        try:
+            self._held = as_returned(self._held)
+        except TypeError:
+            return False
+        except BaseException as problem:
+            self._problem = self._problem or problem
+            return False
+        return True
+
+    def _take_held(self) -> Any:
+        """Return the reply for which `_call` has returned `_HELD`, in a form for the sandbox."""
+        reply = self._held
+        self._held = None
+        try:
+            return _ABORTED if self._problem else (_LONG, self._to_lua(reply, 2))
+        except BaseException as problem:
+            self._problem = self._problem or problem
             return _ABORTED
 
     def _has_room(self, size: int) -> bool:

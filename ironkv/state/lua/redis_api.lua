@@ -38,7 +38,7 @@ local function raise(text) error(failure(text), 0) end
 
 -- -- calling commands
 
-local OK, ABORTED, BAD_ARGUMENT, ERROR, LONG, ARRAY = 0.5, 1.5, 2.5, 3.5, 4.5, 5.5 -- as in interpreter.py
+local OK, ABORTED, BAD_ARGUMENT, ERROR, LONG, ARRAY, HELD = 0.5, 1.5, 2.5, 3.5, 4.5, 5.5, 6.5 -- as in interpreter.py
 local INLINE = 24 -- more arguments are passed as one table, because lupa copies them all for each of them
 local NONE = "Please specify at least one argument for this redis lib call"
 local NOT_TEXT = "Lua redis lib command arguments must be strings or integers"
@@ -78,6 +78,34 @@ local UNUSUAL = {
     return reply
   end,
 }
+
+-- After `return redis.call(...)`, a large reply goes to the client without entering Lua, where thousands of similar
+-- strings would collide and take quadratic time. The script returns PASSED instead, which none of its code can see.
+S.PASSED = {}
+S.passes_on = setmetatable({}, { __mode = "k" }) -- functions of the sandbox that only return what they call
+local getinfo, xpcall = debug.getinfo, xpcall
+local TAIL_CALLS = 8 -- a loop of tail calls leaves any number of levels
+
+-- Return whether the function at this level of the stack returns to `run`, with only tail calls in between.
+local function returns_to_host(level)
+  for above = level + 1, level + TAIL_CALLS do
+    local frame = getinfo(above, "Sf")
+    if not frame then return false end
+    if frame.func == xpcall then
+      local runner = getinfo(above + 1, "f")
+      return runner ~= nil and runner.func == S.run
+    end
+    if frame.what ~= "tail" and not S.passes_on[frame.func] then return false end
+  end
+  return false
+end
+
+UNUSUAL[HELD] = function()
+  -- The levels are: 1 `returns_to_host`, 2 this function, 3 `result`, 4 redis.call.
+  if returns_to_host(4) and host.pass_held() then return S.PASSED end
+  local kind, reply = host.take_held()
+  return UNUSUAL[kind](reply)
+end
 
 local function caller(finish)
   local function result(reply, ...)
