@@ -1,12 +1,15 @@
 """A write that fails only in the new version: the advice keeps what the old leader has applied."""
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+import ironkv
 from ironkv.errors import FatalError
 from ironkv.raft.messages import Entry, EntryKind
-from ironkv.replication.divergence.version_history import FOREIGN_FILE, VERSION_FILE
+from ironkv.replication.divergence import comparison
+from ironkv.replication.divergence.version_history import FOREIGN_FILE, VERSION_FILE, version_of
 from ironkv.state.commands.lists import lists
 from ironkv.state.keyspace.database import Database
 from ironkv.state.tables import feature_level
@@ -167,3 +170,14 @@ def test_entry_that_cannot_be_applied_names_the_previous_version_before_a_skip(
     persistence = founded(make_cluster).leader().persistence
     advice = str(persistence.cannot_apply(Entry(9, 1, EntryKind.BATCH, b""), fault))
     assert "the previous or a newer version" in advice.partition("skip")[0]
+
+
+def test_two_builds_with_one_number_are_different_versions(tmp_path: Path) -> None:
+    file = tmp_path / "state/commands/lists.py"
+    file.parent.mkdir(parents=True)
+    builds = []
+    for code in ("right", "wrong", "right"):
+        file.write_text(code)
+        builds.append(version_of(tmp_path))
+    assert builds[0] == builds[2] != builds[1]
+    assert version_of(Path(ironkv.__file__).parent) == comparison.VERSION.decode()

@@ -30,11 +30,12 @@ import contextlib
 import logging
 from collections import Counter, deque
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Final
 
-from ironkv import __version__
+import ironkv
 from ironkv.errors import FatalError, NotAvailable
-from ironkv.replication.divergence.version_history import VersionHistory
+from ironkv.replication.divergence.version_history import VersionHistory, version_of
 from ironkv.replication.group import STORAGE_INTERVAL_S, Group
 from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.state.commands.costs.model import FREE
@@ -59,7 +60,7 @@ MISSED_MAX: Final = 5
 Missing a few is normal: a slower machine hashes its state less often (`storage.snapshots.hasher`), and
 reports later.
 """
-VERSION: Final = __version__.encode()
+VERSION: Final = version_of(Path(ironkv.__file__).parent).encode()
 """Version sent with a digest. Other versions may encode the same state differently, so they are ignored."""
 
 

@@ -14,10 +14,12 @@ If no version can apply the entry, the operator deletes `FOREIGN_FILE`. That is 
 node cannot know that a third version would fail, too.
 """
 
+import hashlib
 import logging
 from pathlib import Path
 from typing import Final
 
+from ironkv import __version__
 from ironkv.storage.directory import replacing
 
 log = logging.getLogger(__name__)
@@ -26,6 +28,18 @@ VERSION_FILE: Final = "version"
 """File with the version that has last started in the directory. Version 1.0.0rc2 does not write it."""
 FOREIGN_FILE: Final = "other-version"
 """File with the index of the last foreign entry."""
+
+
+def version_of(package: Path) -> str:
+    """Return the version number with a digest of the code that applies entries, such as `1.0.0+3fa85f64`.
+
+    Two builds from Git may have the same number, although only one of them has a bug.
+    """
+    digest = hashlib.sha256()
+    for folder in ("state", "modules"):
+        for file in sorted((package / folder).rglob("*.py")):
+            digest.update(file.read_bytes())
+    return f"{__version__}+{digest.hexdigest()[:8]}"
 
 
 class VersionHistory:
