@@ -10,7 +10,7 @@ import lmdb
 import pytest
 
 from ironkv.storage import lmdb_pages
-from tests.support.disk_faults import records_of, saved
+from tests.support.disk_faults import flip, records_of, saved
 from tests.support.virtual_cluster import Maker
 
 PAGE = os.sysconf("SC_PAGE_SIZE")
@@ -39,6 +39,20 @@ def test_the_check_reports_a_lost_page(
     status = node.persistence.status()
     assert (status.is_damaged, status.damage_count) == (True, 1)
     assert f"{file} has lost a page" in caplog.text
+    assert node.client().ask("GET key7") == [b"value7"]
+
+
+@pytest.mark.parametrize(
+    "at", [16, PAGE + 16, PAGE + 145], ids=["first magic", "second magic", "transaction"]
+)
+def test_the_check_reports_a_damaged_meta_page_while_the_data_is_in_memory(
+    make_cluster: Maker, at: int
+) -> None:
+    node = saved(make_cluster(1))
+    flip(node.persistence.snapshots.path / "data.mdb", at)
+    node.settings.disk.scrub_interval_s = 1
+    node.cluster.advance(6_000)
+    assert node.persistence.status().is_damaged
     assert node.client().ask("GET key7") == [b"value7"]
 
 

@@ -29,6 +29,7 @@ from typing import Final
 from ironkv.errors import FatalError
 from ironkv.raft.log import Log
 from ironkv.storage.advice import GUIDE
+from ironkv.storage.integrity_check import damage_of_metas
 from ironkv.storage.journal import Journal
 from ironkv.storage.journal_writer import JournalWriter
 from ironkv.storage.lmdb_pages import LostPage, check_pages
@@ -42,6 +43,13 @@ log = logging.getLogger(__name__)
 
 PAUSE_FACTOR: Final = 150
 """Pause after a slice, as a multiple of the slice's CPU time. This keeps scrubbing below 1 % of a core."""
+
+
+def _check_file(file: Path) -> Iterator[None]:
+    """Read an LMDB file in steps. Raises LostPage, also for meta pages that the next start would refuse."""
+    if file.stat().st_size and damage_of_metas(file):
+        raise LostPage
+    yield from check_pages(file)
 
 
 class Scrubber:
@@ -176,12 +184,12 @@ class Scrubber:
         """Read all that the next start, a follower or an archive would read. It runs in the disk thread."""
         drop_cached_pages(self._snapshots.path)
         file = self._snapshots.path / "data.mdb"
-        if (yield from self._has_all_pages(file, check_pages(file))):
+        if (yield from self._has_all_pages(file, _check_file(file))):
             with suppress(Damaged):  # the store has noted it
                 yield from self._snapshots.check_newest()
         drop_cached_pages(self._journal.path)
         file = self._journal.path / "data.mdb"
-        if (yield from self._has_all_pages(file, self._writer.between_writes(check_pages(file)))):
+        if (yield from self._has_all_pages(file, self._writer.between_writes(_check_file(file)))):
             yield from self._writer.between_writes(self._journal.check_entries())
             yield from self._writer.between_writes(self._journal.repair_from_memory())
 
