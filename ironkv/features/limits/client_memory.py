@@ -6,12 +6,17 @@ adds them up again only when that growth could exceed the limit.
 
 A client that is closed learns neither why, nor which of its requests have run. So most unsent replies do not
 count (`spared_replies`), and a client with a large transaction only loses that transaction.
+
+Fragmentation can take the memory that was meant for the buffers. So they are also added up before their
+growth could exceed the free memory, and without free memory, large requests that are still arriving get OOM.
 """
 
 import logging
 from typing import Final
 
+from ironkv.errors import CommandError
 from ironkv.features.limits.spared_replies import SparedReplies
+from ironkv.features.memory import machine_memory
 from ironkv.features.transactions.queue import TransactionQueue
 from ironkv.request_rules.buffer_limits import eviction_rank
 from ironkv.resp.request_limits import crowded_out
@@ -27,6 +32,9 @@ PARSED_FACTOR: Final = 10
 SLACK: Final = 16
 """The buffers may grow by at least 1/SLACK of the limit between two checks."""
 SAMPLE_EVERY_S: Final = 0.2
+ALWAYS_READ_BYTES: Final = 8 << 20
+"""Bytes of incomplete requests that a node keeps even without free memory, because they may be deletes."""
+NO_MEMORY: Final = CommandError("OOM the request was discarded, because this node has too little free memory")
 
 
 class ClientMemory(Feature):
@@ -73,7 +81,24 @@ class ClientMemory(Feature):
             client.parser.set_limits(limits.proto_max_bulk_len, limits.client_query_buffer_limit)
 
     def _check(self) -> None:
+        if machine_memory.free_for_query() < 0:
+            self._refuse_incomplete()
         self.reduce_to(self.maximum)
+        self._limit_growth()
+
+    def _limit_growth(self) -> None:
+        """Let the next check come before the buffers have taken the free memory."""
+        free = max(machine_memory.free_for_query(), ALWAYS_READ_BYTES)
+        self._clients.allow_growth(min(self._clients.free_bytes, free))
+
+    def _refuse_incomplete(self) -> None:
+        """Refuse the largest incomplete requests, until the rest take at most `ALWAYS_READ_BYTES`."""
+        parsers = [client.parser for client in self._clients.all if not client.no_evict]
+        kept = 0
+        for parser in sorted(parsers, key=lambda each: each.refusable_bytes):
+            kept += parser.refusable_bytes
+            if kept > ALWAYS_READ_BYTES:
+                parser.refuse(NO_MEMORY)
 
     def reduce_to(self, size: int) -> None:
         """Close the clients with the largest buffers, until all buffers need at most `size` bytes."""
@@ -104,6 +129,8 @@ class ClientMemory(Feature):
         statistics = self.server.statistics
         before = self._traffic
         self._traffic = PARSED_FACTOR * statistics.bytes_in + statistics.bytes_out
+        if self._traffic != before:  # a short request such as COPY may have taken much memory
+            self._limit_growth()
         self._clients.charge_buffer(abs(self._traffic - before))  # CONFIG RESETSTAT lowers the counters
 
     def _reset_statistics(self) -> None:

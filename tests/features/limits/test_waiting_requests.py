@@ -5,6 +5,7 @@ import tracemalloc
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.features.memory import machine_memory
 from tests.support.proxy_outages import WAYS, Outage
 from tests.support.virtual_cluster import Cluster, Maker
 from tests.support.virtual_proxy import VirtualProxy
@@ -66,3 +67,27 @@ def test_forwarded_writes_above_the_limit_get_their_replies(make_cluster: Maker)
     cluster.automatic_disk = True
     cluster.advance(500)
     assert [len(client.take()) for client in clients] == [120] * 3
+
+
+@pytest.mark.parametrize("size_mb", [7, 30])
+def test_a_large_request_stops_at_the_end_of_the_free_memory(
+    make_cluster: Maker, monkeypatch: pytest.MonkeyPatch, size_mb: int
+) -> None:
+    """Fragmentation has left 1 MB, although the request is far below `maxmemory-clients`."""
+    node = make_cluster(1, maxmemory_clients=64 << 20).boot().elect()
+    client = node.client()
+    parser = client.connection.parser
+    node.cluster.advance(300)
+    monkeypatch.setattr(machine_memory, "free_for_query", lambda: (1 << 20) - parser.buffered_bytes)
+    client.ask("PING")
+    node.cluster.advance(300)
+    request = encode([b"DEL", bytes(size_mb << 20)])
+    for at in range(0, len(request), 1 << 17):
+        client.raw(request[at : at + (1 << 17)])
+        node.cluster.settle()
+        assert parser.buffered_bytes < 20 << 20
+    reply, pong = client.ask("PING")
+    assert (reply == 0 if size_mb == 7 else reply.startswith("-OOM the request was discarded"), pong) == (
+        True,
+        b"PONG",
+    )
