@@ -216,7 +216,7 @@ class _SelectorEditor:
     def selector(self) -> Selector:
         return Selector(
             self._all_commands,
-            _without_overridden(self._commands),
+            without_overridden(self._commands),
             self._all_keys,
             tuple((uses, pattern) for pattern, uses in self._keys.items()),
             self._all_channels,
@@ -314,7 +314,7 @@ def _check_level(word: bytes, level: int) -> None:
         raise InvalidRule(UNKNOWN)
 
 
-def _without_overridden(commands: list[bytes]) -> tuple[bytes, ...]:
+def without_overridden(commands: list[bytes]) -> tuple[bytes, ...]:
     """Drop the command rules that a later rule overrides by name: `-config` overrides `+config|get`."""
     # The names form a tree, in which `config|get` is a child of `config`. Each name has a number.
     numbers: dict[tuple[int, bytes], int] = {}

@@ -16,6 +16,7 @@ from dataclasses import replace
 from hashlib import sha256
 from typing import Final
 
+from ironkv.state.commands.acl.command_edits import merged_commands
 from ironkv.state.tables.settings_users import RemovedLine, SettingsUsers
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, Selector, User
 
@@ -208,7 +209,7 @@ def _edited(before: User, after: User, current: User) -> User:
     all_keys, keys = _merged(*[(user.root.all_keys, user.root.keys) for user in versions])
     all_channels, channels = _merged(*[(user.root.all_channels, user.root.channels) for user in versions])
     _, selectors = _merged(*[(False, user.selectors) for user in versions])
-    all_commands, commands = _merged_commands(before.root, after.root, current.root)
+    all_commands, commands = merged_commands(before.root, after.root, current.root)
     return User(
         current.name,
         (current if before.enabled == after.enabled else after).enabled,
@@ -247,27 +248,3 @@ def _merged_passwords(
         # when the edit that added the new password came before an upgrade was finished, and had no effect.
         return False, _others(current[1], before[1]) or (after[1] if current[1] else ())
     return nopass, passwords
-
-
-def _merged_commands(before: Selector, after: Selector, current: Selector) -> Allowed[bytes]:
-    """Return a user's rules for commands after an edit. The last rule that matches a command decides."""
-    old, new, now = [(each.all_commands, each.commands) for each in (before, after, current)]
-    if old == new:
-        return now
-    if old == now:
-        return new
-    added = _others(after.commands, before.commands)
-    is_appended = old == (after.all_commands, after.commands[: len(before.commands)])
-    is_reset = before.all_commands and after.all_commands and not current.all_commands  # by -@all
-    if is_appended or is_reset:
-        named = {rule[1:] for rule in added}
-        return current.all_commands, (*(rule for rule in current.commands if rule[1:] not in named), *added)
-    dropped = _others(before.commands, current.commands)
-    is_widened = current.all_commands and not before.all_commands  # +@all drops all other rules
-    revoked = () if is_widened else tuple(rule for rule in dropped if rule.startswith(b"+"))
-    denials = tuple(
-        rule
-        for rule in _others(current.commands, before.commands)
-        if rule.startswith(b"-") and b"+" + rule[1:] not in added
-    )
-    return after.all_commands, (*_others(after.commands, (*revoked, *denials)), *denials)
