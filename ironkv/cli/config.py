@@ -1,4 +1,7 @@
-"""`ironkv config`: shows the settings with which a node would start, and converts a redis.conf to TOML."""
+"""`ironkv config`: shows the settings with which a node would start, and converts a redis.conf to TOML.
+
+`online.settings` has the subcommands for a running cluster.
+"""
 
 import argparse
 import json
@@ -11,6 +14,7 @@ import tomlkit
 
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused
+from ironkv.cli.online import settings as running
 from ironkv.config.settings import ConfigError, Settings
 from ironkv.config.sources import load, load_here
 from ironkv.config.validation import DEFAULT, SECRETS, keys, nest
@@ -21,8 +25,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     commands = parser.add_subparsers(
         title="commands", metavar="COMMAND", required=True, parser_class=arguments.CommandLineParser
     )
+    running.add_commands(commands)
     shown = arguments.add_command(
-        commands, "print", "Show the effective settings and where each value comes from"
+        commands, "print", "Show the settings with which a node would start, and their sources"
     )
     shown.epilog = (
         "This command takes the same arguments and environment variables as `ironkv serve`, but does not "
@@ -53,9 +58,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     words: list[str] = options.words
-    parser = arguments.CommandLineParser(
-        options.program, "Show the settings of a node, or convert a redis.conf."
-    )
+    parser = arguments.CommandLineParser(options.program, "Show or change settings, or convert a redis.conf.")
     add_arguments(parser)
     try:
         if words[:1] == ["print"] and not {"--help", "-h", "--version"} & {*words}:

@@ -47,7 +47,7 @@ _OF_THE_CORE: Final = (
         Heading.RUN,
         "config",
         "ironkv.cli.config",
-        "Show the settings of a node, or convert a redis.conf",
+        "Show or change settings, or convert a redis.conf",
         parses_itself=True,
     ),
     Subcommand(
@@ -168,7 +168,10 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
         if words[0].startswith("-"):
             parser.parse_args(words[:1])  # --help and --version exit here
         parser.error(f"unknown command {without_secrets(words[0])!r}{suggestion(words[0], SUBCOMMANDS)}")
-    if chosen.parses_itself:
+    if chosen.name == "config" and words[1:2] not in (["print"], ["convert"]):
+        words[1:] = _moved_to_front(words[1:], ("get", "set")) or words[1:]
+    # Of the subcommands of `config`, those for a running cluster have the usual options.
+    if chosen.parses_itself and words[:2] not in (["config", "get"], ["config", "set"]):
         return argparse.Namespace(program=f"ironkv {chosen.name}", run=chosen.load().run, words=words[1:])
     if words[-1] == "-h":  # without a host it asks for help, as in redis-cli
         words[-1] = "--help"
@@ -239,6 +242,8 @@ def _with_url_option(words: list[str], commands: Mapping[str, argparse.ArgumentP
         return words
     for index in bare:
         word = words[index]
+        if "set" in names and words[index - 1].lower().endswith("requirepass"):  # it is the password
+            continue
         if _is_url(word):
             return [*words[:index], f"--url={word}", *words[index + 1 :]]
         if _is_address(word) and not (chosen.needs_word and len(names) < 3):

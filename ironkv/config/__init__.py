@@ -12,6 +12,7 @@ Read the files in this order:
     directives     decides what each directive of redis.conf means for IronKV
     command_line   parses the arguments of `ironkv serve`
     environment    reads the variables of the form IRONKV_SECTION_KEY
+    cluster_values encodes the settings that are replicated, and parses a node's override of them
     sources        combines the command line, the environment and the file
     local_cluster  names the files that `ironkv cluster start` shares between its nodes
     access         lists the settings that all shards must agree on

@@ -34,6 +34,7 @@ _COMMON_FLAGS: Final = (
     ("--cluster-port", "PORT", "port for the other nodes (default: 6380)"),
     ("--join", "HOST:PORT", "join the running cluster that has a node at this client address"),
     ("--recover-snapshot", "INDEX", "load the older snapshot with this log index instead of the newest"),
+    ("--override", "'NAME VALUE'", "use this value instead of the cluster's, such as 'maxclients 1000'"),
     ("--config", "FILE", "the settings file; unlike FILE, this may come after other flags"),
 )
 _SECRET_FLAGS: Final = ("requirepass", "masterauth", "primaryauth", "secret", "token", "-pass")

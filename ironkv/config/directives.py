@@ -177,6 +177,7 @@ FLAGS: Final = {
     "join": "cluster.join",
     "recover-snapshot": "snapshot.load_index",
     "log-level": "log.level",
+    "override": "node.override",
 }
 """Short flags for settings of IronKV."""
 PATHS: Final = (
@@ -282,6 +283,8 @@ class Translation:
             if directive.words:
                 raise InvalidParameter("takes no value; the settings file comes before all flags")
             return {"cluster.enabled": True}
+        if not directive.file and name == "override" and len(directive.words) > 1:
+            return {FLAGS[name]: line_of("", *directive.words).decode().lstrip()}
         if not directive.file and name in FLAGS:
             value = _one_value(directive)
             if name == "join":

@@ -44,7 +44,7 @@ DEFAULT: Final = "default"
 PREVIOUS_SECRETS: Final = ("cluster.previous_secret", "http.previous_token", "server.previous_requirepass")
 """Settings that keep an old secret valid during a rotation."""
 SECRETS: Final = frozenset(
-    {"cluster.secret", "http.token", "server.requirepass", "server.users", *PREVIOUS_SECRETS}
+    {"cluster.secret", "http.token", "server.requirepass", "server.users", "node.override", *PREVIOUS_SECRETS}
 )
 """Settings whose values do not appear in messages."""
 

@@ -78,6 +78,8 @@ from ironkv.features.scripts.scripts import Scripts, WantsDebugger
 from ironkv.features.sessions.commands import SessionCommands
 from ironkv.features.sessions.divided_group import DividedGroup
 from ironkv.features.sessions.sessions import SessionManager
+from ironkv.features.settings.edited_settings import EditedSettings
+from ironkv.features.settings.in_effect import SettingsInEffect
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.features.tracking.tracking import Tracking
 from ironkv.features.transactions.queue import TransactionQueue
@@ -126,7 +128,7 @@ A client has only the gates that concern it. Modules insert their own gates (`Mo
 WRAPPERS: Final = (
     Audit,  # first, because each of the others may answer a request without calling the executor
     Forwarding,  # a LOCAL command that only the leader can answer goes there
-    ReplicaForwarding,  # in its place with `redirect`: only a CONFIG SET that must be logged
+    ReplicaForwarding,  # in its place in the other modes: only a CONFIG SET that must be logged
     ConfigCommands,  # CONFIG SET waits for changes of users
     ConnectionCommands,  # a login that fails waits until the users are known to be current
     RaftCommands,  # a membership request waits until the client's login is confirmed
@@ -149,6 +151,9 @@ class Features:
         self.rollbacks = Rollbacks(server.group)
         self.stuck_writes = StuckWrites(server.group)
         self.info = Info(server)
+        # This comes first, so that the others have the cluster's settings when the node begins to serve.
+        self.in_effect = SettingsInEffect(server, self.lineage)
+        self.edited_settings = EditedSettings(server, self.in_effect)
         self.memory = NodeMemory(server)
         self.rate_limits = RateLimits(server)
         self.timeouts = Timeouts(server)
@@ -161,7 +166,7 @@ class Features:
         self.notifications = Notifications(server, pubsub)
         self.announcements = Announcements(server, pubsub)
         self.tracking = Tracking(server)
-        self.authorizer = authorizer = Authorizer(server, self.lineage.restore_id)
+        self.authorizer = authorizer = Authorizer(server, self.lineage.restore_id, self.in_effect)
         self.subscription_links = SubscriptionLinkCommands(
             server, pubsub, self.notifications, self.lineage, authorizer
         )
@@ -183,7 +188,7 @@ class Features:
         self.connection = ConnectionCommands(server, authorizer)
         self.proxied_clients = ProxiedClients(server, authorizer, transactions, self.lineage)
         self.client_list = ClientList(server, authorizer.accounts)
-        self.config = ConfigCommands(server, authorizer.accounts)
+        self.config = ConfigCommands(server, authorizer.accounts, self.in_effect, self.edited_settings)
         self.command_logs = CommandLogs(server)
         self.flush_log = FlushLog(server.group)
         self.latency = LatencyMonitor(server)
@@ -208,7 +213,7 @@ class Features:
         self.forwarding: Forwarding | None = None
         if server.settings.forwards:
             self.forwarding = Forwarding(server, authorizer, transactions, self.config, pending_returns)
-        if server.settings.redirects:
+        elif server.settings.cluster.enabled:
             ReplicaForwarding(server, self.config, pending_returns)
         self.forwarded = RemoteConnections(server, authorizer, transactions, self.sessions)
         self.audit = Audit(server, authorizer, scripts.runner)

@@ -40,7 +40,7 @@ def test_it_may_come_with_other_parameters(make_cluster: Maker) -> None:
     assert client.ask(f"{SET} KA timeout 9 set-max-intset-entries 3") == [b"OK"]
     assert shown(cluster) == [b"AK"] * 3
     assert shown(cluster, "set-max-intset-entries") == [b"3"] * 3
-    assert shown(cluster, "timeout") == [b"0", b"9", b"0"]
+    assert shown(cluster, "timeout") == [b"9"] * 3
 
 
 def test_it_waits_for_the_first_entry_of_a_new_cluster(make_cluster: Maker) -> None:

@@ -289,6 +289,7 @@ def connect_from_a_container(site: Installation) -> None:
 def change_maxmemory(site: Installation) -> None:
     (commands,) = blocks_of("configure.md", "Change a setting while a node runs")
     site.run(filled(commands, {"4gb": "300mb"}))
+    site.run("redis-cli CONFIG SET slowlog-max-len 129")
     assert "Permission denied" in site.run("redis-cli CONFIG REWRITE")
     site.run(f"sed -i s/256mb/300mb/ {FOLDER}/settings.toml")
     for _ in range(2):  # the second run changes no setting, but the restart is still due

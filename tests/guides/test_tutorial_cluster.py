@@ -52,7 +52,9 @@ def test_the_commands_of_the_guides_run_unchanged(redis_port: int, run: Run) -> 
     run(login + filled(copy, {"10.0.0.5:6379": f"127.0.0.1:{redis_port}"}) + switch)
 
     (change,) = blocks_of("configure.md", "Change a setting while a node runs")
-    assert run(login + filled(change, {"4gb": "300mb"})).split() == ["OK"] * 3
+    assert f"maxmemory {300 << 20} CONFIG SET all" in " ".join(
+        run(login + filled(change, {"4gb": "300mb"})).split()
+    )
     run(login + command_of("backup.md", "Take a backup", "ironkv backup monday"))
 
     blocks = blocks_of("undo.md", "Undo from a node's directory")

@@ -169,11 +169,8 @@ def test_encoding_limits_are_equal_on_all_nodes(cluster: Cluster) -> None:
         EncodingLimits(hash_entries=1)
     }
     follower = next(node for node in cluster.nodes.values() if node is not leader)
-    (refusal,) = follower.client().ask("CONFIG SET hash-max-listpack-entries 7")
-    assert refusal.startswith("-NOTLEADER")
-    assert follower.client().ask("CONFIG SET timeout 8", "CONFIG GET hash-max-listpack-entries") == [
-        b"OK", [b"hash-max-listpack-entries", b"1"],
-    ]  # fmt: skip
+    assert follower.client().ask("CONFIG SET hash-max-listpack-entries 7") == [b"OK"]
+    assert {node.keyspace.tables.encoding_limits.hash_entries for node in cluster.nodes.values()} == {7}
 
 
 def test_encoding_limits_change_in_command_order(cluster: Cluster) -> None:

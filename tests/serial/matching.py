@@ -17,7 +17,7 @@ from tests.sim.checks import must
 
 WITHOUT_KEYS: Final = frozenset(
     {b"ACL", b"FUNCTION", b"SCRIPT", b"SCRIPT-TEXT", b"LIBRARIES", b"FEATURE-LEVEL", b"FIRST-USERS", SOURCE}
-    | {b"SETTINGS-USERS"}
+    | {b"SETTINGS-USERS", b"SETTINGS-SET", b"SETTINGS-FILES"}
     | {b"SESSION-OPEN", b"SESSION-END", b"MESSAGE", b"REPLIES-RECEIVED"}
 )
 """Commands and effects that change no key, so that they may come from others than the recorded clients."""

@@ -188,7 +188,7 @@ def test_flush_in_a_refused_script_keeps_the_records_for_eviction(
     cluster: Cluster, leader: VirtualNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = leader.client()
-    client.ask("CONFIG SET maxmemory 10gb", "CONFIG SET maxmemory-policy allkeys-lfu")
+    client.ask("CONFIG SET maxmemory 1gb", "CONFIG SET maxmemory-policy allkeys-lfu")
     cluster.advance(200)
     *_, dumped = client.ask("SET k v", "DUMP k")
     client.call(b"RESTORE", b"k", b"0", dumped, b"REPLACE", b"FREQ", b"100")

@@ -69,7 +69,7 @@ def test_string_that_each_write_may_build_anew_needs_time_and_room(
     client: Client, monkeypatch: pytest.MonkeyPatch, way: str, lacking: str
 ) -> None:
     if lacking == "memory":
-        client.ask("CONFIG SET maxmemory 100gb")
+        client.ask("CONFIG SET maxmemory 1gb")
         monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 10_000_000)
     elif lacking == "time":
         client.node.server.admission.limits.write_ns = 12_000_000
@@ -99,7 +99,7 @@ def test_padding_of_short_strings_needs_room(client: Client, monkeypatch: pytest
 def test_hyperloglogs_that_become_dense_need_room(
     client: Client, monkeypatch: pytest.MonkeyPatch, sparse_max: int, fits: bool
 ) -> None:
-    client.ask(f"CONFIG SET hll-sparse-max-bytes {sparse_max}", "CONFIG SET maxmemory 100gb")
+    client.ask(f"CONFIG SET hll-sparse-max-bytes {sparse_max}", "CONFIG SET maxmemory 1gb")
     monkeypatch.setattr(machine_memory, "available_bytes", lambda unused: 500_000)
     client.node.server.admission.forget()
     client.send("MULTI", *(f"PFADD {number} a" for number in range(100)), "EXEC")

@@ -58,6 +58,7 @@ DIFFERING: Final = {
     "CLIENT INFO": "without `watch`, `io-thread`, and the counters of bytes and commands",
     "CLIENT HELP, MODULE HELP": "lists the subcommands that IronKV has",
     "COMMAND DOCS": "summaries and names of arguments differ, and there is no `history`",
+    "ACL SAVE": "in a cluster, writes the ACL file of every connected node, and cannot run in a transaction",
     "CONFIG GET": "only the parameters that IronKV has",
     "HGETALL, HKEYS, HVALS": "if a small hash has fields with a TTL, the order of the fields differs from Redis",
     "LSET": "an index that needs more than 32 bits is out of range, where Redis truncates it",
@@ -79,9 +80,10 @@ DIFFERING: Final = {
     "`MOVING` is sent only by a node that shuts down, and only if the other nodes have an `announce_host`. redis-py needs the same port on all nodes",
     "COMMANDLOG GET, COMMANDLOG LEN, COMMANDLOG RESET": "the log of large replies records only replies of 1 kB or more to commands "
     "that read or write data. Replies to blocked commands are not recorded",
-    "CONFIG REWRITE": "writes the changes made by CONFIG SET to the node's settings file, and keeps the rest of the file",
+    "CONFIG REWRITE": "writes the changes made by CONFIG SET to the node's settings file, and keeps the rest of the file. "
+    "A node of a cluster leaves out the replicated settings",
     "CONFIG SET": "fixed parameters (`appendonly yes`, `appendfsync always` …) accept only their current value. "
-    "Encoding limits such as `hash-max-listpack-entries` are replicated to all nodes, and cannot be set in a transaction",
+    "The [settings of the cluster](configure.md#change-a-setting-while-a-node-runs) are replicated, and cannot be set in a transaction",
     "DEBUG": "DIGEST, ERROR, LOG, OBJECT, PROTOCOL, RELOAD, SET-ACTIVE-EXPIRE, SLEEP and STRINGMATCH-LEN only",
     "EVAL, EVALSHA": "the script runs only on the leader. The size and the memory of a script have [ceilings](limits.md#ceilings)",
     "DUMP": "writes RDB version 10, which Redis 7.0 and newer can restore. Unlike version 11 of Redis 7.2, it does not store sets as listpacks, nor the "

@@ -7,6 +7,7 @@ import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
+from ironkv.config.settings import OF_CLUSTER
 from tools.docs.markdown import code, escaped
 
 DEFAULTS = Path(__file__).resolve().parents[2] / "config" / "default.toml"
@@ -16,6 +17,9 @@ HEAD = """\
 All settings with their defaults, by section of the settings file. [Configure](configure.md)
 shows how to give a setting as a flag or in the environment, where `IRONKV_SERVER_PORT` sets `server.port`.
 The same text is available as [a TOML file](../config/default.toml).
+
+A setting [belongs to the cluster](configure.md#change-a-setting-while-a-node-runs) if its entry says so,
+and otherwise to each node.
 
 Sizes are bytes, or text such as `"512mb"`. As in redis.conf, `mb` is a multiple of 1024, and `m` of 1000.
 """
@@ -44,6 +48,8 @@ def text() -> str:
             parts += [f"### `{section}.{key}`", *_paragraphs(comment)]
             if "Default:" not in "".join(comment):  # some defaults are computed
                 parts.append(f"Default: `{default}`")
+            if f"{section}.{key}" in OF_CLUSTER | {"server.previous_requirepass"}:
+                parts.append("Belongs to the cluster.")
         comment = []
     return "\n\n".join(parts)
 

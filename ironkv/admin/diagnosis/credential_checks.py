@@ -1,5 +1,6 @@
 """Checks of certificates, secrets and ACL files: expiry, differences, and unfinished rotations."""
 
+import shlex
 from collections.abc import Iterator, Sequence
 from itertools import combinations
 from typing import Final
@@ -125,11 +126,19 @@ def _unstored_users(there: Sequence[NodeStatus]) -> Iterator[Finding]:
                 f"{node.id}: the restored cluster has not adopted the users of the settings, and refuses "
                 "changes of users. Start all nodes with the same users and requirepass",
             )
+        elif names := node.info.get("users_only_in_former_settings"):
+            # The nodes cannot tell a removed line from settings that are older than that line.
+            yield warning(
+                "users",
+                f"{node.id}: these users are not in its settings, but can still log in: "
+                f"{', '.join(names.split())}. If you have removed them, send "
+                f"`ACL DELUSER {shlex.join(names.split())}`. Otherwise add them to its settings",
+            )
         elif "users_not_adopted" in node.info:
             yield warning(
                 "users",
                 f"{node.id}: its settings have other users than those that the cluster last took from most "
-                "nodes, and have no effect. Restart all nodes with the same users, or send ACL SAVE to all",
+                "nodes, and have no effect. Restart all nodes with the same users, or send ACL SAVE",
             )
         # A node that has started empty does not know yet whether the cluster has users.
         if "users_only_in_file" in node.info and not (node.loading or node.is_recovering):

@@ -20,6 +20,7 @@ from ironkv.admin.diagnosis.node_status import LEADER, RECENTLY, NodeStatus, fie
 from ironkv.system.progress import AWAITS_FOUNDING, progress_of
 from ironkv.system.units import duration, size
 
+RAISE_MAXMEMORY: Final = "raise maxmemory with `ironkv config set maxmemory SIZE`"
 NEAR: Final = 0.9
 """Share of `maxmemory` from which the limit is near."""
 MANY_CLIENTS: Final = 0.7
@@ -91,10 +92,6 @@ def _difference(node: NodeStatus) -> str:
     return "" if text == "no" else text
 
 
-def _everywhere(node: NodeStatus) -> str:
-    return "" if node.is_alone else " on all nodes"
-
-
 def _loading(node: NodeStatus) -> Iterator[Finding]:
     if node.waits_for_operator:
         yield trouble("state", node.waits_for_operator)
@@ -162,7 +159,7 @@ def _writes(node: NodeStatus) -> Iterator[Finding]:
     reason = node.info.get("ironkv_writes_refused", "no")
     if reason != "no":
         if "maxmemory" in reason:
-            advice = f"Delete keys, or raise maxmemory{_everywhere(node)}"
+            advice = f"Delete keys, or {RAISE_MAXMEMORY}"
         elif "quota" in reason:
             advice = "Delete keys, or raise disk.quota in its settings and restart it"
         elif "map size" in reason:
@@ -195,7 +192,7 @@ def _maxmemory(node: NodeStatus) -> Iterator[Finding]:
             "memory",
             f"{node.id} has {size(used)} of data. As leader, it refuses writes once it reaches its "
             f"maxmemory of {size(limit)}. Delete keys, "
-            f"or raise maxmemory{_everywhere(node)}",
+            f"or {RAISE_MAXMEMORY}",
         )
 
 
@@ -205,7 +202,7 @@ def _unpacking(node: NodeStatus) -> Iterator[Finding]:
             "memory",
             f"{node.id} has spent {duration(spent_s)} on unpacking compressed collections {RECENTLY}, which "
             "makes commands on them slow. A node keeps the collections in use unpacked only if its memory "
-            f"allows. Add memory, and raise maxmemory{_everywhere(node)}",
+            f"allows. Add memory, and {RAISE_MAXMEMORY}",
         )
 
 

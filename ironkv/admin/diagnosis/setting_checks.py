@@ -1,5 +1,8 @@
 """Health checks that warn about settings that differ between nodes or between shards.
 
+The settings of the cluster can differ only after an upgrade, by an override, or by a default that depends on
+the machine.
+
 Every parameter of CONFIG GET is compared, except for those that this file exempts. So a newly added setting
 is compared by default. If it may legitimately differ, add it to `OF_ONE_NODE` or `OF_ONE_SHARD`.
 """
@@ -9,9 +12,9 @@ from fnmatch import fnmatchcase
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
-from ironkv.admin.diagnosis.findings import Finding, warning
+from ironkv.admin.diagnosis.findings import Finding, advice, warning
 from ironkv.admin.diagnosis.node_status import NodeStatus, by_value
-from ironkv.config.parameters import ALIASES
+from ironkv.config.parameters import ALIASES, PARAMETERS
 from ironkv.system.units import size
 
 if TYPE_CHECKING:
@@ -23,7 +26,7 @@ OF_ONE_NODE: Final = (
     "cluster.name", "cluster.port", "cluster.join", "cluster.standby", "*announce*",
     # Tuning and records that no client notices.
     "disk.*", "journal.*", "snapshot.*", "audit.*", "log*", "slowlog-*", "commandlog-*", "acllog-*",
-    "latency-*", "raft.heartbeat_ms", "tcp-keepalive",
+    "latency-*", "raft.heartbeat_ms",
     # These have checks of their own, or follow from another setting. Secrets must not be shown.
     "raft.election_timeout_ms", "cluster.secret", "cluster.allow_insecure", "requirepass", "cluster-enabled",
     "cluster-node-timeout", "cluster-port", "databases", "cluster.hold_feature_level",
@@ -47,7 +50,31 @@ RESULTS: Final = {
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     for name, shown in _differences({node.id: node for node in nodes}, OF_ONE_NODE):
         result = RESULTS.get(name, USUAL_RESULT)
-        yield warning("settings", f"{name} differs: {shown}. {result}. Set the same value on all nodes")
+        yield warning("settings", f"{name} differs: {shown}. {result}. {_remedy(name, nodes)}")
+    for node in nodes:
+        if keys := node.info.get("settings_from_override"):
+            yield advice(
+                "settings",
+                f"{node.id} overrides the cluster's value of {', '.join(keys.split())}. To end that, "
+                "restart it without --override or node.override",
+            )
+        if keys := node.info.get("settings_not_adopted"):
+            # With an empty directory, the node would accept that password until it has caught up.
+            report = warning if "server.requirepass" in keys.split() else advice
+            yield report(
+                "settings",
+                f"{node.id} follows the cluster, although its files have another {', '.join(keys.split())}. "
+                "An edit takes effect once most nodes have restarted with it. Give all nodes the same files",
+            )
+
+
+def _remedy(name: str, nodes: Sequence[NodeStatus]) -> str:
+    parameter = PARAMETERS.get(name)
+    if parameter is None or not parameter.belongs_to_cluster:
+        return "Set the same value on all nodes"
+    if any(parameter.key in node.info.get("settings_from_override", "").split() for node in nodes):
+        return "Remove the override"
+    return f"Give the cluster one value with `ironkv config set {name} VALUE`"
 
 
 def judge_shards(cluster: AllShards) -> Iterator[Finding]:
@@ -56,7 +83,7 @@ def judge_shards(cluster: AllShards) -> Iterator[Finding]:
         yield warning(
             "settings",
             f"{name} differs between the shards: {shown}. Clients see different behaviour, depending on the "
-            "shard of a key. Set the same value on all nodes",
+            f"shard of a key. {_remedy(name, ())}",
         )
 
 

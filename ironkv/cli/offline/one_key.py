@@ -37,6 +37,8 @@ _EFFECTS_WITHOUT_KEYS: Final = {
     effects.SCRIPT,
     effects.SESSION_END,
     effects.SESSION_OPEN,
+    effects.SETTINGS_FILES,
+    effects.SETTINGS_SET,
     effects.SETTINGS_USERS,
 }
 """Effects that neither read nor change a key. Forgetting one here is safe: all keys are loaded then."""

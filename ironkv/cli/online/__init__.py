@@ -8,6 +8,7 @@ members from one node, and then query all members on their client ports.
     status               a live table of the nodes
     doctor               the findings of `ironkv.admin.diagnosis`, and a measurement of a disk (`disk`)
     members              list, add, remove and promote members; transfer leadership
+    settings             show and change the settings
     snapshot             take snapshots now
 
 Commands that need the leader use `admin.client.cluster_client`. A cluster without shards counts as one shard.

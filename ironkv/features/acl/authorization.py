@@ -19,12 +19,14 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
+from ironkv.config.cluster_values import PASSWORD
 from ironkv.errors import CommandError, ReplyError
 from ironkv.features.acl.acl_file import read_users
 from ironkv.features.acl.stale_denials import StaleDenials
 from ironkv.features.acl.stale_logins import StaleLogins
 from ironkv.features.management.host_info import fingerprint
 from ironkv.features.pubsub.subscriptions import SubscriptionKind, Subscriptions
+from ironkv.features.settings.in_effect import SettingsInEffect
 from ironkv.features.tracking.tracked_client import TrackedClient
 from ironkv.replication.events import Event
 from ironkv.request_rules.refusals import depends_on_reason
@@ -128,11 +130,15 @@ class _FailureLogged(State):
 class Authorizer(Feature, Observer):
     """Logs clients in, and keeps each client's guard up to date when users change."""
 
-    def __init__(self, server: Server, restore_id: str) -> None:
+    def __init__(self, server: Server, restore_id: str, in_effect: SettingsInEffect) -> None:
         super().__init__(server)
         self.accounts = Accounts(
             self.keyspace, lambda: self.settings.server.passwords, read_users(self.settings), restore_id
         )
+        self._in_effect = in_effect
+        self.accounts.required = in_effect.passwords
+        self.accounts.is_overriding = PASSWORD in in_effect.overrides
+        in_effect.passwords_changed.subscribe(self._follow_requirepass)
         self.stale_logins = StaleLogins(server, self.accounts)
         self.keyspace.observers.add(self, tables=[Tables.users, Tables.settings_users])
         self._is_loading = self.group.loading
@@ -159,6 +165,12 @@ class Authorizer(Feature, Observer):
         self.group.events.serving_changed.subscribe(self._on_serving_changed)
         server.live_settings.apply_and_watch(self._configure, "limits.acllog_max_len", "server.requirepass")
 
+    def _follow_requirepass(self) -> None:
+        self.accounts.required = self._in_effect.passwords
+        if not self._is_loading:  # otherwise `_on_serving_changed` comes next
+            self._check_all_clients()
+            self.stale_logins.close_edited_out()
+
     def _configure(self) -> None:
         self.accounts.log.maximum = self.settings.limits.acllog_max_len
         self._check_all_clients()
@@ -176,13 +188,13 @@ class Authorizer(Feature, Observer):
         """Yield INFO fields with fingerprints of the passwords in the settings, for comparing nodes.
 
         The settings are `requirepass` and `previous_requirepass`. There are no such fields while the node is
-        loading, or once a replicated password has replaced the one in the settings.
+        loading, or once the cluster has a password for all nodes.
 
         A plain hash would let any user with INFO guess a weak password offline. So the fingerprint is an HMAC
         with the cluster secret, which no client knows. Without a secret, the value is just `set`. An empty
         setting gives `none`.
         """
-        if self.group.loading or self.accounts.is_setting_overridden:
+        if self.group.loading or self.accounts.is_setting_overridden or self._in_effect.has_shared_password:
             return
         secret = self.group.links.identity.saved_secret
         section = self.settings.server

@@ -5,7 +5,7 @@ settings have others sends them to the leader, as a *vote*. With a majority of e
 out the changes (`user_edits`) and logs them. So an edit takes effect during a rolling restart, whichever node
 leads, and one node with old settings undoes nothing. Nor does a majority of such nodes, as after a change of
 members or `ironkv recover`: the cluster remembers which settings it has left behind, and returns to them only
-if they are an edit on one of the voters (`last_adopted`).
+if they are an edit on one of the voters (`LastAdopted`).
 
 A restore is adopted in the same way. Until then, each node already checks its clients against its own
 settings (`Accounts.defined`), so that a password of the backup does not work even for a moment.
@@ -15,15 +15,15 @@ import logging
 from collections import defaultdict
 from dataclasses import replace
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ironkv.errors import CommandError
 from ironkv.features.acl.authorization import Authorizer
-from ironkv.features.acl.last_adopted import LastAdopted
+from ironkv.features.settings.ballot import Ballot
+from ironkv.features.settings.last_adopted import LastAdopted
 from ironkv.raft.voters import majority
 from ironkv.replication.members.lineage import Lineage
 from ironkv.replication.peers.channel import PeerMessage
-from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.resp.quoting import decode_text
 from ironkv.server.admission import Need
 from ironkv.server.client import Client
@@ -33,6 +33,7 @@ from ironkv.server.states import Gate, Verdict
 from ironkv.state.commands.acl.user_edits import (
     adopt,
     are_of_restore,
+    digests_of,
     is_adopted,
     is_left_behind,
     with_outvoted,
@@ -51,12 +52,8 @@ from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
 log = logging.getLogger(__name__)
 
 POLL_S: Final = 0.1
-VOTE_EVERY_S: Final = 1.0
-"""Seconds after which a vote is repeated, because a broken connection drops it."""
 PATIENCE_S: Final = 5.0
 """Seconds after an election for which a change of users waits for a restore's users, before it is refused."""
-EXPECTED_S: Final = 2 * VOTE_EVERY_S
-"""Seconds after a started node has found its first leader for which it expects the adoption of its edit."""
 NAMES_SHOWN: Final = 10
 RESTORE_PENDING: Final = (
     "TRYAGAIN the restored cluster has not adopted the users of its settings yet. Start all nodes with the "
@@ -72,6 +69,16 @@ class UsersVote(PeerMessage, tag=47):
     """Whether ACL SAVE has written the users, so that they are no edit."""
     had: tuple[bytes, ...] = ()
     """The sender's `LastAdopted.digests`."""
+
+
+class _Vote(NamedTuple):
+    settings: SettingsUsers
+    is_saved: bool
+    had: tuple[bytes, ...]
+
+
+def _read(vote: UsersVote) -> _Vote:
+    return _Vote(SettingsUsers.from_plain(vote.settings), vote.is_saved, vote.had)
 
 
 class AwaitingRestoredUsers(Gate):
@@ -97,29 +104,18 @@ class EditedUsers(Feature, Observer):
         self._authorizer = authorizer
         self._accounts = authorizer.accounts
         self._lineage = lineage
-        self._last_adopted = LastAdopted(self.group.persistence.directory.path)
-        self._votes: dict[str, SettingsUsers] = {}
-        """Last vote of each connected peer."""
-        self._had: dict[str, tuple[bytes, ...]] = {}
-        """`UsersVote.had` of those votes."""
-        self._saved: set[str] = set()
-        """Nodes whose vote has the users of an ACL SAVE."""
-        self._expected_until_s = inf
+        self._last_adopted = LastAdopted(self.group.persistence.directory.path / "adopted-users")
+        self._ballot = Ballot(self.group, UsersVote, self._own_message, _read)
+        self._is_saved = False
+        """Whether this node's vote has the users of an ACL SAVE."""
         self._expected: dict[bytes, User] | None = None
         """Cached result of `_expected_users`."""
-        self._voted_to: str | None = None
-        self._voted_at_s = -inf
         self._role_changed_at_s = inf
-        self._entry = ReplyReceiver()
         self._gate = AwaitingRestoredUsers()
         self._may_differ = True
         """False while the cluster is known to have adopted this node's settings."""
         self.keyspace.observers.add(self, tables=[Tables.users, Tables.settings_users])
-        events = self.group.events
-        events.peer_connected.subscribe(self._forget_vote)
-        events.peer_lost.subscribe(self._forget_vote)
-        events.role_changed.subscribe(self._on_role_change)
-        self.group.channel.on(UsersVote, self._on_vote)
+        self.group.events.role_changed.subscribe(self._on_role_change)
         self.group.cron.every(POLL_S, self._poll)
         authorizer.expected_users.provide(self._expected_users)
         self._follow_restore()
@@ -142,10 +138,10 @@ class EditedUsers(Feature, Observer):
         If that vote came only with the next start, it would undo the commands in between.
         """
         self._accounts.note_saved(users)
-        self._saved.add(self.settings.node.id)
+        self._is_saved = True
         self._may_differ = True
         for peer in self.group.reachable():  # a former leader may still hold this node's earlier vote
-            self._send_vote(peer)
+            self._ballot.send(peer)
         self._poll()
 
     # -- the votes
@@ -160,10 +156,19 @@ class EditedUsers(Feature, Observer):
         tables = self.keyspace.tables
         return is_adopted(tables.users, tables.settings_users, settings)
 
-    def _is_left_behind(self, node: str, settings: SettingsUsers) -> bool:
+    def _is_left_behind(self, vote: _Vote) -> bool:
         tables = self.keyspace.tables
-        had = self._last_adopted.digests if node == self.settings.node.id else self._had[node]
-        return node not in self._saved and is_left_behind(tables.users, tables.settings_users, settings, had)
+        return not vote.is_saved and is_left_behind(
+            tables.users, tables.settings_users, vote.settings, vote.had
+        )
+
+    @property
+    def _own_vote(self) -> _Vote:
+        return _Vote(self._accounts.of_settings, self._is_saved, tuple(self._last_adopted.digests))
+
+    def _own_message(self) -> UsersVote:
+        settings, is_saved, had = self._own_vote
+        return UsersVote(settings.plain(), is_saved, had)
 
     def _expected_users(self) -> dict[bytes, User] | None:
         """Return the users after the edit that this node has just started with, or None without such an edit.
@@ -171,18 +176,17 @@ class EditedUsers(Feature, Observer):
         After a restart of all nodes, the votes take a moment. Until then, the new password must not get
         WRONGPASS, and the removed one must not work.
         """
-        if self.group.cron.now_s >= self._expected_until_s or not self._is_in_force():
+        if not self._ballot.expects_adoption or not self._is_in_force():
             return None
-        me = self.settings.node.id
         tables = self.keyspace.tables
-        if not tables.users or me in self._saved:
+        if not tables.users or self._is_saved:
             return None
         if self._expected is None:
             own = self._accounts.of_settings
             adopted = tables.settings_users
             has_other_password = own.requirepass and adopted.requirepass not in (None, own.requirepass)
             is_edit = adopted.users not in (None, own.users) or has_other_password
-            if is_edit and not self._is_left_behind(me, own):
+            if is_edit and not self._is_left_behind(self._own_vote):
                 self._expected, _ = adopt(tables.users, adopted, own)
         return self._expected
 
@@ -194,60 +198,38 @@ class EditedUsers(Feature, Observer):
         if is_due and self._is_adopted(own):
             self._may_differ = False
             if (adopted := self.keyspace.tables.settings_users) != NO_USERS:
-                self._last_adopted.record(adopted)
+                self._last_adopted.record(digests_of(adopted))
 
     def _poll(self) -> None:
         self._follow_restore()
-        if self._expected_until_s == inf and self.group.leader() is not None and not self.group.loading:
-            self._expected_until_s = self.group.cron.now_s + EXPECTED_S
+        self._ballot.note_leader()
         if not self._is_in_force():
             return
         self._compare()
-        if self.group.leading:
-            if self._may_differ or self._votes:
-                self._count_votes()
-        elif self._may_differ and (leader := self.group.leader()) is not None:
-            is_due = leader != self._voted_to or self.group.cron.now_s - self._voted_at_s >= VOTE_EVERY_S
-            if is_due and self.group.links.online(leader):
-                self._voted_to = leader
-                self._voted_at_s = self.group.cron.now_s
-                self._send_vote(leader)
-
-    def _send_vote(self, peer: str) -> None:
-        is_saved = self.settings.node.id in self._saved
-        vote = UsersVote(self._accounts.of_settings.plain(), is_saved, tuple(self._last_adopted.digests))
-        self.group.channel.send(peer, vote)
-
-    def _on_vote(self, peer: str, vote: UsersVote) -> None:
-        self._votes[peer] = SettingsUsers.from_plain(vote.settings)
-        self._had[peer] = vote.had
-        if vote.is_saved:
-            self._saved.add(peer)
-
-    def _forget_vote(self, peer: str) -> None:
-        """Forget a peer's vote, because the peer may come back with other settings."""
-        self._votes.pop(peer, None)
-        self._had.pop(peer, None)
-        self._saved.discard(peer)
+        if self._may_differ:
+            self._ballot.vote_if_due()
+        if (self._may_differ or self._ballot.votes) and self._ballot.may_count:
+            self._count_votes()
 
     def _count_votes(self) -> None:
-        driver = self.group.driver
-        if self._entry.pending or driver.applied_term != driver.core.term:  # an adoption may be on its way
-            return
-        self._votes = {peer: vote for peer, vote in self._votes.items() if not self._is_adopted(vote)}
-        me = self.settings.node.id
-        votes = {**self._votes, me: self._accounts.of_settings}
+        ballot = self._ballot
+        ballot.votes = {
+            peer: vote for peer, vote in ballot.votes.items() if not self._is_adopted(vote.settings)
+        }
+        votes = {**ballot.votes, self.settings.node.id: self._own_vote}
         # A node that has joined since a restore does not know the restore's id.
-        restore_id = max((vote.restore_id for vote in votes.values()), default="")
-        nodes_of = defaultdict[SettingsUsers, set[str]](set)
+        restore_id = max(vote.settings.restore_id for vote in votes.values())
+        voters = ballot.voters
+        votes_for = defaultdict[SettingsUsers, list[_Vote]](list)
         for node, vote in votes.items():
-            nodes_of[replace(vote, restore_id=restore_id)].add(node)
-        voters = driver.core.configuration.voters or {me}
-        for wanted, nodes in nodes_of.items():
-            if len(nodes & voters) < majority(len(voters)) or self._is_adopted(wanted):
+            if node in voters:
+                wanted = replace(vote.settings, restore_id=restore_id)
+                votes_for[wanted].append(vote._replace(settings=wanted))
+        for wanted, equal in votes_for.items():
+            if len(equal) < majority(len(voters)) or self._is_adopted(wanted):
                 continue
-            if not all(self._is_left_behind(node, wanted) for node in nodes & voters):
-                is_saved = len(nodes & voters & self._saved) >= majority(len(voters))
+            if not all(map(self._is_left_behind, equal)):
+                is_saved = sum(vote.is_saved for vote in equal) >= majority(len(voters))
                 self._log_adoption(wanted, is_alone=len(voters) == 1, is_saved=is_saved)
 
     def _log_adoption(self, wanted: SettingsUsers, *, is_alone: bool, is_saved: bool) -> None:
@@ -261,8 +243,8 @@ class EditedUsers(Feature, Observer):
             old = current[name].image if name in current else None
             changes.append([name, old, users[name].plain() if name in users else None])
         effects = [[SETTINGS_USERS, with_outvoted(before, adopted, is_alone=is_alone).plain(), changes]]
-        self.server.admission.submit(self._entry, Effects(effects), need=Need.NOTHING)
-        if not self._entry.pending:
+        self.server.admission.submit(self._ballot.entry, Effects(effects), need=Need.NOTHING)
+        if not self._ballot.entry.pending:
             return
         is_protected = users.get(DEFAULT_NAME, DEFAULT_USER) != DEFAULT_USER
         if is_protected and would_open(wanted) and before.users and not would_open(before):
@@ -314,5 +296,20 @@ class EditedUsers(Feature, Observer):
                 yield "users_not_adopted", "restore"
         elif self._is_in_force() and tables.users:
             adopted = tables.settings_users
-            if adopted.users not in (None, own.users) or self._is_left_behind(self.settings.node.id, own):
-                yield "users_not_adopted", "edit"
+            is_behind = self._is_left_behind(self._own_vote)
+            if adopted.users in (None, own.users) and not is_behind:
+                return
+            kept = {user.name for user in own.users or ()} | {DEFAULT_NAME}
+            remaining = tuple(
+                user for user in adopted.users or () if user.name in kept or user.name in tables.users
+            )
+            # Once ACL DELUSER has deleted the users that these settings lack, nothing is left to adopt.
+            if remaining != adopted.users and {*remaining, DEFAULT_USER} == {
+                *(own.users or ()),
+                DEFAULT_USER,
+            }:
+                return
+            yield "users_not_adopted", "edit"
+            former = [decode_text(user.name) for user in remaining if user.name not in kept]
+            if is_behind and former:
+                yield "users_only_in_former_settings", " ".join(former[:NAMES_SHOWN])

@@ -156,6 +156,9 @@ class StaleLogins(Observer):
             self._close(clients, has_skipped=any(is_late() for is_late in self._doubts))
 
     def table_changed(self, table: Table[Any]) -> None:
+        self.close_edited_out()
+
+    def close_edited_out(self) -> None:
         """Close the logins that an adoption of the settings has revoked. It has just changed the users."""
         if self._group.loading or self._changed_at != self._group.keyspace.applied_index:
             return

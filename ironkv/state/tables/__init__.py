@@ -9,6 +9,7 @@ The tables
     scripts           the script cache of EVALSHA
     users, libraries  ACL users and function libraries; `size_limits` bounds these and the scripts
     settings_users    the users that the cluster last took from the settings
+    cluster_settings  the settings that all nodes share, such as `maxmemory`
     encoding_limits   the sizes at which a value changes its encoding
     keyspace_events   the value of notify-keyspace-events
     feature_level     which commands and formats all members support during a rolling upgrade

@@ -10,8 +10,8 @@ from ironkv.state.tables.table import Table, TableFields
 class KeyspaceEventsTable(Table[str | None]):
     """The cluster-wide value of notify-keyspace-events, such as `KEA`.
 
-    The value is None until the first CONFIG SET, and each node then uses its own configuration. An empty
-    string is different: it turns notifications off on all nodes.
+    The value is None until the first CONFIG SET, and again after an edit of the files. The value of the files
+    then applies (`cluster_settings`). An empty string is different: it turns notifications off on all nodes.
     """
 
     for_all_shards = True

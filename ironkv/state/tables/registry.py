@@ -17,6 +17,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from ironkv.hooks.registry import UnknownData, provided
+from ironkv.state.tables.cluster_settings import ClusterSettingsTable
 from ironkv.state.tables.encoding_limits import EncodingLimitsTable
 from ironkv.state.tables.feature_level import FeatureLevelTable
 from ironkv.state.tables.keyspace_events import KeyspaceEventsTable
@@ -46,6 +47,7 @@ class Tables:
     master_name = MasterNameTable(11)
     keyspace_events = KeyspaceEventsTable(13)
     settings_users = SettingsUsersTable(16)
+    cluster_settings = ClusterSettingsTable(17)
     popped_keys = PoppedKeysTable(18)
 
     slot_ownership: SlotOwnership | None = None

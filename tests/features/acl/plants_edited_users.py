@@ -22,14 +22,14 @@ PLANTS = (
     Plant(
         "edited users: one node's settings are adopted",
         "features/acl/edited_users.py",
-        "len(nodes & voters) < majority(len(voters))",
-        "len(nodes & voters) < 1",
+        "len(equal) < majority(len(voters))",
+        "len(equal) < 1",
         (*TESTS, WHOLE),
     ),
     Plant(
         "edited users: a vote outlives its process",
-        "features/acl/edited_users.py",
-        "        self._votes.pop(peer, None)\n",
+        "features/settings/ballot.py",
+        "        self.votes.pop(peer, None)\n",
         "",
         TESTS,
     ),
@@ -78,7 +78,7 @@ PLANTS = (
     Plant(
         "edited users: stale settings of a majority undo an edit",
         "features/acl/edited_users.py",
-        "if not all(self._is_left_behind(node, wanted) for node in nodes & voters):",
+        "if not all(map(self._is_left_behind, equal)):",
         "if True:",
         (*REVOKED, WHOLE),
     ),

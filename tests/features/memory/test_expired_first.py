@@ -31,7 +31,8 @@ def full(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> VirtualNode:
 
 def limit_to(leader: VirtualNode, share: float, policy: str = "noeviction") -> None:
     size = int(share * leader.keyspace.settled_bytes())
-    leader.client().send(f"CONFIG SET maxmemory-policy {policy} maxmemory {size}")
+    # Not through the log, whose entries would free expired keys.
+    leader.server.live_settings.change({"limits.maxmemory_policy": policy, "limits.maxmemory": size})
 
 
 def slow_down_disk(node: VirtualNode, sync_ms: float) -> None:

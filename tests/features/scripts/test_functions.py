@@ -73,8 +73,8 @@ def test_readonly_functions_are_not_logged(leader: VirtualNode) -> None:
     client = leader.client()
     assert client.ask("FCALL count 1 n", "FCALL look 1 n") == [[1, 1], b"1"]
     logged = leader.driver.proposals.stats.batches
-    before = logged.total
     client.ask("CLIENT PAUSE 100000 WRITE", "CONFIG SET maxmemory 1")
+    before = logged.total
     assert client.ask("FCALL look 1 n", "FCALL nope 0") == [b"1", "-ERR Function not found"]
     assert client.ask(*["FCALL look 1 n"] * 20) == [b"1"] * 20
     assert logged.total == before

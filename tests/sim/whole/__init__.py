@@ -47,6 +47,7 @@ simulated:
     replacements  a new proxy takes over the clients of the old one
     refusals    the check that only a request which has met two lost leaders is refused for that reason
     intruder    a user who may only read, and attacks the sessions of the proxy and the followers
+    edited_settings  does the same as the next with a setting of the cluster, and also sends CONFIG SET
     edited_users edits a user in the settings of most machines, which only a majority may bring into effect
     former_user  logs in with revoked passwords at nodes that are cut off, and must change no user
     secret_replies  requests whose replies may hold a password, and must stay out of the journals

@@ -131,6 +131,8 @@ class Checks:
                 )
                 voters = len(process.group.machine.membership[1].voters)
                 self.cluster.user_edits.check_adopted(users[FIRST_USER], index, voters)
+            if self.cluster.user_edits is not None:
+                self.cluster.user_edits.settings.check(process.group.keyspace.tables.cluster_settings, index)
             is_sound = self.cluster.planted or not process.state_machine.failed_effects
             must(is_sound, f"an effect of entry {index} fails on {computer.name}, whose state is right")
             self.has_withheld |= process.state_machine.suspect_index > 0

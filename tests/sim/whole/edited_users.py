@@ -10,12 +10,13 @@ Some runs end with `replace_by_stale_machines`, because the storm hardly ever ma
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ironkv.raft.voters import majority
 from ironkv.state.tables.users import User
 from tests.sim.checks import must
 from tests.sim.whole.checks import FIRST_USER
+from tests.sim.whole.edited_settings import KEY, SettingEdits
 
 if TYPE_CHECKING:
     from tests.sim.whole.cluster import Cluster
@@ -46,6 +47,15 @@ class UserEdits:
         self._latest = 0, 0
         """(Index, version) of the newest entry that any node has applied."""
         self._without_users: set[str] = set()
+        self.settings = SettingEdits(cluster)
+
+    def edit(self, sections: dict[str, dict[str, Any]], computer: Computer) -> None:
+        """Put this machine's version of the user and of the edited setting into its settings."""
+        sections["server"]["users"] = self.setting_for(computer)
+        section, _, name = KEY.partition(".")
+        sections.setdefault(section, {})[name] = self.settings.value_for(
+            computer, self._on_disk[computer.name]
+        )
 
     def setting_for(self, computer: Computer) -> str:
         if computer.name in self._without_users:

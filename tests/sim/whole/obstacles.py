@@ -59,8 +59,7 @@ class Obstacles:
         assert computer.process is not None
         limits = computer.process.features.rate_limits
         if not limits.rates.any:
-            words = [b"CONFIG", b"SET", b"limits.rate_limit_address_commands", b"%d" % RATE]
-            computer.process.run_for_console(words, 0, "127.0.0.1", lambda reply, database: None)
+            computer.process.server.live_settings.change({"limits.rate_limit_address_commands": RATE})
         for _, bucket in limits._buckets_for(connection, self._chance.choice([*Allowance])):
             bucket.commands = -self._chance.uniform(0, RATE / 10)
 

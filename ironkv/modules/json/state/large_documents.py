@@ -41,4 +41,4 @@ class LargeDocuments:
         if self.count > len(names):
             names.append(f"and {self.count - len(names):,} more")
         subject = "a JSON document is" if self.count == 1 else f"{self.count:,} JSON documents are"
-        return f"{subject} larger than {SETTING}: {', '.join(names)}. Raise that setting on every node"
+        return f"{subject} larger than {SETTING}: {', '.join(names)}. Raise that setting"

@@ -213,7 +213,7 @@ def _low_limit(node: NodeStatus, backup: BackupReading) -> str:
     sizes[size_limit.SETTING] = backup.largest_document
     for name, needed in sizes.items():
         if needed > (limit := int(node.config.get(name, needed))):
-            return f"a value has {needed:,} bytes, but {name} is {limit:,}. Raise that setting on every node"
+            return f"a value has {needed:,} bytes, but {name} is {limit:,}. Raise that setting"
     return ""
 
 

@@ -101,7 +101,7 @@ container(
 GET <option>
     Return the value of an option of search, or of all options for *.
 SET <option> <value>
-    Change an option on this node.
+    Change an option on all nodes.
 """,
     flags=f"loading stale {OF_SEARCH}",
     traits=OF_SEARCH,

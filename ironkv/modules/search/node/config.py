@@ -2,7 +2,7 @@
 
 Each option is another name for a CONFIG directive. For example, TIMEOUT is `search-timeout`.
 `config.directives` defines whether a directive changes a setting, is ignored, or must keep its default value.
-Like CONFIG SET, FT.CONFIG SET affects only this node.
+A change of a setting runs as the CONFIG SET of that directive, and so reaches all nodes.
 """
 
 from typing import Final
@@ -11,13 +11,14 @@ from ironkv.config.directives import UNSUPPORTED, directive_of_option, settings_
 from ironkv.config.parameters import PARAMETERS, InvalidParameter
 from ironkv.config.settings import ALL_RESULTS
 from ironkv.errors import CommandError
+from ironkv.features.management.config import ConfigCommands
 from ironkv.modules.search.state.indexer import indexer_of
 from ironkv.modules.search.state.literals import shown
 from ironkv.resp.replies import OK, ByProtocol, Reply
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
-from ironkv.state.commands.table import Args
+from ironkv.state.commands.table import Args, Command, find
 
 SHOWN_OPTIONS: Final = [
     "CURSOR_MAX_IDLE",
@@ -33,11 +34,13 @@ SHOWN_OPTIONS: Final = [
 
 
 class SearchConfig(Feature):
-    """The settings of search on this node."""
+    """The settings of search."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, config: ConfigCommands) -> None:
         super().__init__(server)
         indexer_of(self.keyspace).settings = self.settings.search
+        self._config = config
+        self.route(self._run_set, lambda command: command.name == "FT.CONFIG|SET")
 
     @serves("FT.CONFIG|GET")
     def get(self, client: Client, args: Args) -> Reply:
@@ -55,14 +58,31 @@ class SearchConfig(Feature):
         text = PARAMETERS[directive].read(self.settings)
         return b"unlimited" if option.endswith("RESULTS") and int(text) == ALL_RESULTS else text.encode()
 
+    def _run_set(self, client: Client, command: Command, args: Args) -> bool:
+        """Run FT.CONFIG SET as a CONFIG SET, which may wait or be forwarded. This is an `Executor`."""
+        loop = self.server.loop
+        try:
+            request = _as_config_set(args)
+        except CommandError:  # `set` replies with the error
+            request = []
+        if not request:
+            return loop.run_local(client, command, args)
+        return loop.executor_table.executors["CONFIG|SET"](client, find(request), request)
+
     @serves("FT.CONFIG|SET")
     def set(self, client: Client, args: Args) -> Reply:
         """Change an option: FT.CONFIG SET option value."""
-        directive = directive_of_option(shown(args[2]))
-        if directive is None or not directive.startswith("search-"):
-            raise CommandError("Invalid option")
-        try:
-            self.server.live_settings.change(settings_of_option(directive, shown(args[3])))
-        except InvalidParameter as refused:
-            raise CommandError(f"ERR FT.CONFIG SET failed - {refused}") from None
-        return OK
+        request = _as_config_set(args)
+        return self._config.config_set(client, request) if request else OK
+
+
+def _as_config_set(args: Args) -> Args:
+    """Return the CONFIG SET for an FT.CONFIG SET; empty if the option has no effect. Raises CommandError."""
+    directive = directive_of_option(shown(args[2]))
+    if directive is None or not directive.startswith("search-"):
+        raise CommandError("Invalid option")
+    try:
+        changes = settings_of_option(directive, shown(args[3]))
+    except InvalidParameter as refused:
+        raise CommandError(f"ERR FT.CONFIG SET failed - {refused}") from None
+    return [b"CONFIG", b"SET", directive.encode(), args[3]] if changes else []

@@ -23,7 +23,7 @@ class SearchPart(ModulePart):
         self.indexing = Indexing(server)
         self.cursors = Cursors(server, features.authorizer)
         features.warm_up.wait_for(self.indexing.builds, self.indexing.build_progress)
-        self.config = SearchConfig(server)
+        self.config = SearchConfig(server, features.config)
 
     def stats(self) -> dict[str, Any]:
         status = self.indexing.status()

@@ -1,8 +1,8 @@
 """Looks up users and checks their passwords, and keeps this node's ACL LOG.
 
 Users are part of the replicated state (`Tables.users`), but a node's own configuration provides two
-fallbacks. While the default user has no password, as in a new cluster, the node requires the password from
-its `requirepass` setting, if there is one. And while the replicated state has no users at all, the node uses
+fallbacks. While the default user has no password, as in a new cluster, the node requires the password of
+the setting `requirepass`, if there is one. And while the replicated state has no users at all, the node uses
 the users from its ACL file. After a restore, it applies that file to the users of the backup, until the
 cluster has done so.
 """
@@ -97,6 +97,10 @@ class Accounts:
         self._restored: Mapping[bytes, User] | None = None
         """The users of the state with `of_settings` applied, while `is_restore_pending`."""
         self._configured = configured
+        self.required: tuple[bytes, ...] | None = None
+        """Hashes of `requirepass` where the cluster's value or an override has replaced the node's own."""
+        self.is_overriding = False
+        """Whether `required` is this node's override, and so replaces even the stored passwords."""
         self.log = AclLog()
         self._plain_password = ""
 
@@ -157,9 +161,13 @@ class Accounts:
         if name != DEFAULT_NAME:
             return user
         user = user or DEFAULT_USER
-        if user.nopass and (passwords := self._configured()):
-            user = replace(user, nopass=False, passwords=tuple(map(_hash, passwords)))
+        if self.is_overriding or (user.nopass and self._requirepass):
+            user = replace(user, nopass=not self._requirepass, passwords=self._requirepass)
         return user
+
+    @property
+    def _requirepass(self) -> tuple[bytes, ...]:
+        return tuple(map(_hash, self._configured())) if self.required is None else self.required
 
     def everyone(self) -> list[User]:
         """Return all users, sorted by name."""
@@ -175,7 +183,7 @@ class Accounts:
     def is_open_with(self, users: Iterable[User]) -> bool:
         """Return what `open` would be if these were the users of the state."""
         default = next((user for user in users if user.name == DEFAULT_NAME), DEFAULT_USER)
-        return default.enabled and default.nopass and not self._configured()
+        return default.enabled and default.nopass and not self._requirepass
 
     @property
     def wide_open(self) -> bool:
@@ -189,7 +197,11 @@ class Accounts:
 
     def is_setting(self, password: bytes) -> bool:
         """Return whether a password is one of this node's settings."""
-        return any(hmac.compare_digest(hashed(password), _hash(each)) for each in self._configured())
+        return any(hmac.compare_digest(hashed(password), each) for each in self._own_passwords)
+
+    @property
+    def _own_passwords(self) -> tuple[bytes, ...]:
+        return self._requirepass if self.is_overriding else tuple(map(_hash, self._configured()))
 
     @property
     def is_setting_overridden(self) -> bool:
@@ -201,7 +213,7 @@ class Accounts:
     def setting_counts(self) -> bool:
         """Whether the passwords in the settings are those of the default user."""
         user = self.user(DEFAULT_NAME)
-        hashes = {_hash(each) for each in self._configured()}
+        hashes = set(self._own_passwords)
         return user is not None and user.enabled and bool(hashes) and hashes.issubset(user.passwords)
 
 

@@ -1,11 +1,11 @@
 """The arguments of CONFIG GET and CONFIG SET. `features.management.config` runs these commands."""
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from ironkv.config.parameters import ALIASES, Changeable, EventClasses, InvalidParameter, Parameter
 from ironkv.errors import CommandError, CommandSyntaxError
 from ironkv.resp.quoting import decode_text
-from ironkv.state.commands.admin.config_parameters import PARAMETERS, Password, Threshold
+from ironkv.state.commands.admin.config_parameters import PARAMETERS, HashedPassword, Password, Threshold
 from ironkv.state.commands.patterns import matcher
 from ironkv.state.commands.table import Args
 from ironkv.state.tables.users import DEFAULT_NAME
@@ -15,6 +15,10 @@ if TYPE_CHECKING:
 
 type Wanted = list[tuple[str, Parameter, str]]
 """(name, parameter, value) for each pair of a CONFIG SET."""
+
+HASHED_PASSWORD: Final = "requirepass-sha256"
+"""Name under which a follower forwards the hash of `requirepass`. No client can use it."""
+_HASHED_PASSWORD: Final = HashedPassword()
 
 
 def parameters_named(pattern: bytes) -> list[tuple[str, Parameter]]:
@@ -49,12 +53,12 @@ def _pairs(args: Args) -> list[tuple[str, str]]:
     ]
 
 
-def parse_set(args: Args) -> Wanted:
+def parse_set(args: Args, *, is_forwarded: bool = False) -> Wanted:
     """Return the parameters to set. If several are wrong, raise the error that Redis reports first."""
     found: Wanted = []
     first_error: CommandError | None = None
     for name, value in _pairs(args):
-        parameter = _find(name)
+        parameter = _HASHED_PASSWORD if is_forwarded and name == HASHED_PASSWORD else _find(name)
         if parameter is None:
             raise first_error or CommandError(
                 f"ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
@@ -70,7 +74,7 @@ def parse_set(args: Args) -> Wanted:
 
 
 def divided(wanted: Wanted) -> tuple[Wanted, Wanted]:
-    """Return the parameters that belong to this node, and those that all nodes share."""
+    """Return the parameters that are settings, and those that have a table or a user for all shards."""
     own = [each for each in wanted if not _is_shared(each[1])]
     shared = [each for each in wanted if _is_shared(each[1])]
     return own, shared
@@ -81,12 +85,25 @@ def _is_shared(parameter: Parameter | None) -> bool:
 
 
 def sets_shared(args: Args) -> bool:
-    """Return whether a CONFIG SET names a parameter that all nodes share. Only the leader can change that."""
+    """Return whether a CONFIG SET names a parameter that all shards share."""
     return any(_is_shared(_find(decode_text(name))) for name in args[2::2])
 
 
+def sets_cluster_setting(args: Args) -> bool:
+    """Return whether a CONFIG SET changes `Tables.cluster_settings`, from the level that has that table."""
+    for name, value in zip(args[2::2], args[3::2], strict=False):
+        parameter = _find(decode_text(name))
+        if is_cluster_setting(parameter) or (isinstance(parameter, Password) and not value):
+            return True
+    return False
+
+
+def is_cluster_setting(parameter: Parameter | None) -> bool:
+    return isinstance(parameter, Changeable) and parameter.belongs_to_cluster and not _is_shared(parameter)
+
+
 def changes_of(settings: Settings, own: Wanted) -> dict[str, object]:
-    """Return the new values of this node's own settings, by `section.key`. Raises CommandError."""
+    """Return the new values of the settings, by `section.key`. Raises CommandError."""
     changes: dict[str, object] = {}
     for name, parameter, text in own:
         try:

@@ -23,6 +23,7 @@ from ironkv.config.parameters import (
 from ironkv.state.commands.acl.rules import hashed
 from ironkv.state.commands.admin.encoding_limits import SIZES, Size
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.state.tables import encoding_limits
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
@@ -47,6 +48,7 @@ class Threshold(Parameter):
     def __init__(self, size: Size) -> None:
         super().__init__(lambda settings: "")
         self.size = size
+        self.default = str(getattr(encoding_limits.DEFAULT, size.field))
 
     def shown_in(self, keyspace: Keyspace) -> str:
         return str(getattr(keyspace.tables.encoding_limits, self.size.field))
@@ -68,7 +70,17 @@ class Password(Parameter):
 
     def rule(self, text: str) -> list[bytes]:
         """Return the ACL SETUSER rules that set this password."""
-        return [b"resetpass", b"#" + hashed(text.encode("utf-8", "surrogateescape")) if text else b"nopass"]
+        return [b"resetpass", b"#" + self.hash_of(text) if text else b"nopass"]
+
+    def hash_of(self, text: str) -> bytes:
+        return hashed(text.encode("utf-8", "surrogateescape"))
+
+
+class HashedPassword(Password):
+    """`requirepass` as a follower forwards it, because the connections between nodes may be unencrypted."""
+
+    def hash_of(self, text: str) -> bytes:
+        return text.encode("utf-8", "surrogateescape")
 
 
 FIXED_VALUES: Final = {

@@ -22,7 +22,8 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.table import Handler, command_named, logged_handler
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import slot_of
-from ironkv.state.tables.feature_level import EDITED_USERS, check_replayed
+from ironkv.state.tables.cluster_settings import UPGRADED, ClusterSettings
+from ironkv.state.tables.feature_level import CLUSTER_SETTINGS, EDITED_USERS, INITIAL, check_replayed
 from ironkv.state.tables.libraries import Library
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.settings_users import UNKNOWN_USERS, SettingsUsers
@@ -38,6 +39,8 @@ LIBRARIES: Final = b"LIBRARIES"
 FEATURE_LEVEL: Final = b"FEATURE-LEVEL"
 FIRST_USERS: Final = b"FIRST-USERS"
 SETTINGS_USERS: Final = b"SETTINGS-USERS"
+SETTINGS_SET: Final = b"SETTINGS-SET"
+SETTINGS_FILES: Final = b"SETTINGS-FILES"
 EVICT: Final = b"EVICT"
 EVICT_VOLATILE: Final = b"EVICT-VOLATILE"
 MESSAGE: Final = b"MESSAGE"
@@ -47,6 +50,9 @@ SESSION_END: Final = b"SESSION-END"
 POP_RETURNED: Final = b"POP-RETURNED"
 REPLIES_RECEIVED: Final = b"REPLIES-RECEIVED"
 EVICTIONS: Final = (EVICT, EVICT_VOLATILE)
+_WITHOUT_REDIS_FORM: Final = (
+    FEATURE_LEVEL, SESSION_OPEN, SESSION_END, POP_RETURNED, REPLIES_RECEIVED, SETTINGS_SET, SETTINGS_FILES,
+)  # fmt: skip
 
 
 class EffectsFailed(Exception):
@@ -108,7 +114,7 @@ def as_redis_commands(items: list[Any]) -> Iterator[Any]:
                 yield [b"FUNCTION", b"FLUSH"]
             for _, text, _ in each[2]:
                 yield [b"FUNCTION", b"LOAD", b"REPLACE", text]
-        elif each[0] in (FEATURE_LEVEL, SESSION_OPEN, SESSION_END, POP_RETURNED, REPLIES_RECEIVED):
+        elif each[0] in _WITHOUT_REDIS_FORM:
             pass
         elif each[0] == FIRST_USERS:
             for user in map(User.from_plain, each[1]):
@@ -165,6 +171,8 @@ def _raise_feature_level(db: Database, item: list[Any], now_ms: int) -> Reply:
     check_replayed(level)
     if db.keyspace.feature_level < EDITED_USERS <= level and db.keyspace.tables.users:
         db.keyspace.tables.settings_users = UNKNOWN_USERS
+    if INITIAL < db.keyspace.feature_level < CLUSTER_SETTINGS <= level:
+        db.keyspace.tables.cluster_settings = UPGRADED
     db.keyspace.feature_level = level
     return OK
 
@@ -198,6 +206,29 @@ def _adopt_settings_users(db: Database, item: list[Any], now_ms: int) -> Reply:
                 else:
                     users[name] = User.from_plain(plain)
     tables.settings_users = SettingsUsers.from_plain(adopted)
+    return OK
+
+
+def _set_settings(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [SETTINGS-SET, `section.key`, value, …], which is a CONFIG SET of settings of the cluster."""
+    values = {key.decode(): value for key, value in zip(item[1::2], item[2::2], strict=True)}
+    tables = db.keyspace.tables
+    tables.cluster_settings = tables.cluster_settings.with_commanded(values)
+    return OK
+
+
+def _adopt_settings_files(db: Database, item: list[Any], now_ms: int) -> Reply:
+    """Apply [SETTINGS-FILES, the settings before, those after, whether notify-keyspace-events was edited].
+
+    If CONFIG SET has changed a setting since the leader worked this out (`features.settings`), nothing
+    happens, and the leader tries again.
+    """
+    _, before, after, replaces_events = item
+    tables = db.keyspace.tables
+    if tables.cluster_settings == ClusterSettings.from_plain(before):
+        tables.cluster_settings = ClusterSettings.from_plain(after)
+        if replaces_events:
+            tables.keyspace_events = None
     return OK
 
 
@@ -272,6 +303,8 @@ HANDLERS: Final[dict[bytes, Handler]] = {
     FEATURE_LEVEL: _raise_feature_level,
     FIRST_USERS: _create_first_users,
     SETTINGS_USERS: _adopt_settings_users,
+    SETTINGS_SET: _set_settings,
+    SETTINGS_FILES: _adopt_settings_files,
     EVICT: _evict,
     EVICT_VOLATILE: _evict_volatile,
     MESSAGE: _deliver,

@@ -6,31 +6,27 @@ have a leaked password. Only the node can know which is the case, so it keeps di
 """
 
 import logging
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Final
 
-from ironkv.state.commands.acl.user_edits import digests_of
-from ironkv.state.tables.settings_users import SettingsUsers
 from ironkv.storage.directory import replacing
 
 log = logging.getLogger(__name__)
-
-FILE: Final = "adopted-users"
 
 
 class LastAdopted:
     """The file with the digests. Without it, the node counts as one whose settings nobody has edited."""
 
-    def __init__(self, directory: Path) -> None:
-        self._file = directory / FILE
+    def __init__(self, file: Path) -> None:
+        self._file = file
         try:
             self.digests = sorted(map(bytes.fromhex, self._file.read_text().split()))
         except OSError, ValueError:
             self.digests = []
 
-    def record(self, settings: SettingsUsers) -> None:
-        """Store the digests of `settings`. A failure is only logged, so that a node runs on a full disk."""
-        digests = sorted(digests_of(settings))
+    def record(self, adopted: Iterable[bytes]) -> None:
+        """Store these digests. A failure is only logged, so that a node runs on a full disk."""
+        digests = sorted(adopted)
         if digests == self.digests:
             return
         self.digests = digests

@@ -1,0 +1,166 @@
+"""Works out what the nodes' files do to the cluster's settings, after an edit, an upgrade or a restore.
+
+The rules are those for users (`acl.user_edits`), for each setting by itself. The cluster remembers the value
+that it last took from the files. Once a majority of the voters has another one, that is an edit, and replaces
+the value in effect, even one from CONFIG SET. Files that are unchanged undo nothing:
+
+    files    CONFIG SET    in effect
+    1gb                    1gb
+    1gb      4gb           4gb, also after a restart
+    2gb                    2gb, once a majority has restarted
+"""
+
+from collections import Counter
+from collections.abc import Collection, Mapping, Set
+from dataclasses import dataclass, field, replace
+from hashlib import sha256
+from typing import Final, NamedTuple
+
+from ironkv.config.cluster_values import PASSWORD, PROTECTED_MODE, Values
+from ironkv.raft.voters import majority
+from ironkv.state.tables.cluster_settings import DIFFERENT, ClusterSettings, SharedSetting, SettingSource
+
+OUTVOTED_MAX: Final = 256
+OF_ACCESS: Final = (PASSWORD, PROTECTED_MODE)
+"""Settings that a restore never takes from the backup, because the backup's values could open the copy."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeValues:
+    """What one node has of its own."""
+
+    of_files: Values
+    """The values that its files name."""
+    changed: Values = field(default_factory=dict)
+    """The values that CONFIG SET has given to this node alone, below the level `CLUSTER_SETTINGS`."""
+    restore_id: str = ""
+    had: Collection[bytes] = ()
+    """Digests of the cluster's values of the files with which this node has run (`digests_had`)."""
+
+    def own(self, key: str) -> bytes | None:
+        """Return the value that the node uses unless the cluster has one."""
+        return self.changed.get(key, self.of_files.get(key))
+
+
+class Adoption(NamedTuple):
+    settings: ClusterSettings
+    edited: tuple[str, ...] = ()
+    """The settings whose value is now that of the files, whatever CONFIG SET has said before."""
+
+
+def adopt(
+    before: ClusterSettings, nodes: Mapping[str, NodeValues], voters: Set[str], members: Set[str]
+) -> Adoption:
+    """Return the cluster's settings once it has adopted the values of these members."""
+    count = _Count(nodes, voters)
+    if len(count.voting) < count.needed:
+        return Adoption(before)
+    # A node that has joined since a restore does not know the restore's id.
+    restore_id = max(node.restore_id for node in nodes.values()) or before.restore_id
+    has_all = members <= nodes.keys()
+    named = {key for node in nodes.values() for key in (*node.of_files, *node.changed)}
+    if before.is_upgraded:
+        adoption = Adoption(_after_upgrade(before, count, named) if has_all else before)
+    elif restore_id != before.restore_id:
+        adoption = _after_restore(before, count, named)
+    else:
+        adoption = _after_edits(before, count, named)
+    after = _with_equal_values(adoption.settings, nodes.values()) if has_all else adoption.settings
+    return Adoption(replace(after, restore_id=restore_id), adoption.edited)
+
+
+class _Count:
+    """The values of the voters."""
+
+    def __init__(self, nodes: Mapping[str, NodeValues], voters: Set[str]) -> None:
+        self.voting = [node for name, node in nodes.items() if name in voters]
+        self.needed = majority(len(voters))
+
+    def of_majority(self, key: str) -> bytes | None:
+        """Return what the files of a majority say about a setting, or DIFFERENT."""
+        ((value, votes),) = Counter(node.of_files.get(key) for node in self.voting).most_common(1)
+        return value if votes >= self.needed else DIFFERENT
+
+
+def _after_upgrade(before: ClusterSettings, count: _Count, named: Set[str]) -> ClusterSettings:
+    """Only note the files. Nobody can tell an edit from a node that differs on purpose."""
+    shared = dict(before.shared)
+    for key in named:
+        known = shared.get(key, SharedSetting(SettingSource.NODES, None, None))
+        shared[key] = known._replace(of_files=count.of_majority(key))
+    return replace(before, shared=shared, is_upgraded=False)
+
+
+def _after_restore(before: ClusterSettings, count: _Count, named: Set[str]) -> Adoption:
+    """Apply the files as they are. Of the backup, only values of CONFIG SET stay that they do not name."""
+    shared = {
+        key: each._replace(of_files=None)
+        for key, each in before.shared.items()
+        if each.source is SettingSource.COMMAND and key not in OF_ACCESS
+    }
+    edited = []
+    for key in sorted(named):
+        if (value := count.of_majority(key)) not in (None, DIFFERENT):
+            shared[key] = SharedSetting(SettingSource.FILES, value, value)
+            edited.append(key)
+    return Adoption(ClusterSettings(shared), tuple(edited))
+
+
+def _after_edits(before: ClusterSettings, count: _Count, named: Set[str]) -> Adoption:
+    shared = dict(before.shared)
+    outvoted = [*before.outvoted]
+    edited = []
+    for key in sorted({*named, *shared}):
+        wanted = count.of_majority(key)
+        former = before.of_files(key)
+        if wanted == DIFFERENT:
+            continue
+        if wanted == former:
+            # A minority names a setting that nobody has set yet. From now on, it uses the default, too.
+            shared.setdefault(key, SharedSetting(SettingSource.FILES, None, None))
+        elif any(node.of_files.get(key) == wanted and is_edit(before, node, key) for node in count.voting):
+            shared[key] = SharedSetting(SettingSource.FILES, wanted, wanted)
+            edited.append(key)
+            outvoted = [each for each in outvoted if each != _digest(key, wanted)]
+            if former is not None and count.needed > 1:  # a single voter may take its own edit back
+                outvoted.append(_digest(key, former))
+    return Adoption(replace(before, shared=shared, outvoted=tuple(outvoted[-OUTVOTED_MAX:])), tuple(edited))
+
+
+def _with_equal_values(settings: ClusterSettings, nodes: Collection[NodeValues]) -> ClusterSettings:
+    """Give the cluster each setting that was left to the nodes, if all members use the same value."""
+    shared = dict(settings.shared)
+    for key, each in settings.shared.items():
+        if each.source is SettingSource.NODES and len(values := {node.own(key) for node in nodes}) == 1:
+            source = (
+                SettingSource.COMMAND if any(key in node.changed for node in nodes) else SettingSource.FILES
+            )
+            shared[key] = SharedSetting(source, values.pop(), each.of_files)
+    return replace(settings, shared=shared)
+
+
+def is_edit(settings: ClusterSettings, node: NodeValues, key: str) -> bool:
+    """Return whether somebody has edited a setting in a node's files, and the cluster has not adopted that.
+
+    Files that would go back to the default, or to a value that several voters have replaced, have probably
+    only missed an edit. They count as an edit if the node has had the present value.
+    """
+    wanted = node.of_files.get(key)
+    present = settings.of_files(key)
+    if wanted == present:
+        return False
+    is_former = wanted is None or _digest(key, wanted) in settings.outvoted
+    return not is_former or present == DIFFERENT or _digest(key, present) in node.had
+
+
+def digests_had(settings: ClusterSettings, node: NodeValues) -> set[bytes]:
+    """Return the new `NodeValues.had`: the cluster's values of the files that the node has, or has had."""
+    return {
+        digest
+        for key, each in settings.shared.items()
+        if (digest := _digest(key, each.of_files)) in node.had or node.of_files.get(key) == each.of_files
+    }
+
+
+def _digest(key: str, value: bytes | None) -> bytes:
+    return sha256(key.encode() + (b"" if value is None else b"=" + value)).digest()[:16]

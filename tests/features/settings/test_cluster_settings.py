@@ -1,0 +1,376 @@
+"""The settings of the cluster are replicated, and the last change wins."""
+
+from pathlib import Path
+
+import pytest
+
+from ironkv.config.cluster_values import decoded, encoded, overrides
+from ironkv.config.settings import OF_CLUSTER, ConfigError, Settings
+from ironkv.config.sources import load
+from ironkv.features.settings import edited_settings, in_effect
+from ironkv.state.tables.cluster_settings import NO_SETTINGS
+from ironkv.storage.origins import write_origins
+from ironkv.system.cgroups import default_maxmemory
+from tests.support.settings import findings, health, shown, upgrade, with_override
+from tests.support.users import ask, restart, started, valid
+from tests.support.virtual_cluster import Cluster, Maker
+
+pytestmark = pytest.mark.extended
+
+GB = 1 << 30
+
+
+@pytest.mark.parametrize("mode", ["forward", "redirect", "reject", "readonly"])
+def test_one_command_at_a_follower_reaches_all_nodes(make_cluster: Maker, mode: str) -> None:
+    cluster = make_cluster(3, on_follower_write=mode).boot()
+    cluster.elect("node1")
+    request = "CONFIG SET maxmemory 100mb maxmemory-policy allkeys-lru slowlog-max-len 7"
+    assert cluster.nodes["node2"].client().ask(request) == [b"OK"]
+    assert shown(cluster, "maxmemory") == [str(100 << 20)] * 3
+    assert shown(cluster, "maxmemory-policy") == ["allkeys-lru"] * 3
+    assert shown(cluster, "slowlog-max-len") == ["128", "7", "128"]
+
+
+def test_value_survives_a_failover_and_restarts_and_reaches_a_node_that_was_down(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, timeout=100)
+    cluster.crash("node3")
+    assert ask(cluster, "CONFIG SET timeout 200") == [b"OK"]
+    cluster.crash("node1")
+    cluster.boot("node3").elect("node3")
+    assert shown(cluster, "timeout") == ["200"] * 2
+    cluster.boot("node1").advance(500)
+    restart(cluster, timeout=100)
+    assert shown(cluster, "timeout") == ["200"] * 3
+    assert findings(cluster) == []
+
+
+def test_next_request_of_a_pipeline_meets_the_value(make_cluster: Maker) -> None:
+    client = started(make_cluster, 1).leader().client()
+    replies = client.ask("CONFIG SET maxmemory 1", "SET k v", "CONFIG SET maxmemory 0", "SET k v")
+    assert [str(reply)[:4] for reply in replies] == ["b'OK", "-OOM", "b'OK", "b'OK"]
+
+
+def test_cluster_with_default_settings_logs_nothing(make_cluster: Maker) -> None:
+    assert started(make_cluster).advance(1_500).leader().keyspace.tables.cluster_settings == NO_SETTINGS
+
+
+@pytest.mark.parametrize("first", [{}, {"timeout": 100}])
+def test_edit_needs_a_majority_and_an_old_file_follows(make_cluster: Maker, first: dict[str, int]) -> None:
+    cluster = started(make_cluster, **first)
+    restart(cluster, "node2", timeout=300)
+    assert shown(cluster, "timeout") == [str(first.get("timeout", 0))] * 3
+    ask(cluster, "CONFIG SET timeout 200")
+    restart(cluster, "node3", timeout=300)
+    assert shown(cluster, "timeout") == ["300"] * 3
+    (finding,) = findings(cluster)
+    assert finding.startswith("node1 follows the cluster, although its files have another server.timeout")
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_edit_can_be_taken_back_and_a_removed_line_gives_the_default(make_cluster: Maker, size: int) -> None:
+    cluster = started(make_cluster, size, timeout=100)
+    for files in ({"timeout": 200}, {"timeout": 100}, {}, {"timeout": 100}):
+        restart(cluster, **files)
+        assert shown(cluster, "timeout") == [str(files.get("timeout", 0))] * size
+
+
+def test_single_server_has_an_edit_from_its_first_request(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, 1, timeout=100)
+    cluster.crash("node1")
+    cluster.server = {"timeout": 200}
+    assert cluster.boot().nodes["node1"].settings.server.timeout == 200
+
+
+def test_command_right_after_a_start_is_later_than_the_edit(make_cluster: Maker, monkeypatch) -> None:
+    cluster = started(make_cluster, timeout=100)
+    with monkeypatch.context() as patch:
+        patch.setattr(edited_settings.Ballot, "send", lambda *_: None)
+        restart(cluster, timeout=200)
+        client = cluster.leader().client().send("CONFIG SET timeout 300")
+        cluster.advance(100)
+    cluster.advance(1_500)
+    assert (client.take(), shown(cluster, "timeout")) == ([b"OK"], ["300"] * 3)
+
+
+@pytest.mark.parametrize("stale", [{}, {"timeout": 100}])
+def test_only_remaining_node_undoes_no_edit(make_cluster: Maker, stale: dict[str, int]) -> None:
+    cluster = started(make_cluster, **stale)
+    restart(cluster, "node2", "node3", timeout=200)
+    for name in ("node2", "node3"):
+        assert ask(cluster, f"RAFT REMOVE {name}") == [b"OK"]
+        cluster.crash(name)
+    restart(cluster, "node1", **stale)
+    assert shown(cluster, "timeout") == ["200"]
+
+
+def test_edit_of_keyspace_events_replaces_the_command(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, notify_keyspace_events="Kg")
+    ask(cluster, "CONFIG SET notify-keyspace-events Kl")
+    restart(cluster, notify_keyspace_events="Kg")
+    assert shown(cluster, "notify-keyspace-events") == ["lK"] * 3
+    restart(cluster, notify_keyspace_events="Ks")
+    assert shown(cluster, "notify-keyspace-events") == ["sK"] * 3
+
+
+def test_change_of_a_deposed_leader_reaches_the_next_one_as_a_whole(make_cluster: Maker) -> None:
+    cluster = make_cluster(3, on_follower_write="forward").boot()
+    client = cluster.elect("node1").client()
+    cluster.isolate("node1")
+    client.send("CONFIG SET timeout 9 requirepass secret")
+    cluster.advance(2_000).heal(lose=True)
+    cluster.advance(2_000)
+    assert client.take() == [b"OK"]
+    assert valid(cluster, "default", "secret", "other") == ["secret"]
+    assert [node.settings.server.timeout for node in cluster.nodes.values()] == [9] * 3
+
+
+def test_transaction_cannot_change_a_setting_of_the_cluster(make_cluster: Maker) -> None:
+    replies = ask(started(make_cluster, 1), "MULTI", "CONFIG SET timeout 9", "EXEC", "CONFIG GET timeout")
+    assert "timeout cannot be set in a transaction" in str(replies[2])
+    assert replies[3] == [b"timeout", b"0"]
+
+
+# -- requirepass
+
+
+def test_node_that_missed_a_new_password_rejects_the_old_one(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, requirepass="old")
+    restart(cluster, "node2", requirepass="new")
+    assert valid(cluster, "default", "old", "new") == ["old"]
+    client = cluster.nodes["node1"].client()
+    client.ask("AUTH old")
+    restart(cluster, "node3", requirepass="new")
+    assert valid(cluster, "default", "old", "new") == ["new"]
+    assert client.transport.aborted
+    cluster.nodes["node1"].client().ask("AUTH new", "SAVE")
+    cluster.advance(500).crash("node1")
+    cluster.elect("node2")
+    cluster.server = {"requirepass": "old"}
+    assert not cluster.boot("node1").nodes["node1"].features.authorizer.accepts(b"default", b"old")
+    cluster.advance(500)
+    assert valid(cluster, "default", "old", "new") == ["new"]
+
+
+def test_new_password_holds_at_once_after_a_restart_of_all_nodes(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, requirepass="old").advance(500)
+    for name in cluster.names:
+        cluster.nodes[name].client().ask("AUTH old", "SAVE")
+        cluster.advance(200)
+    for name in cluster.names:
+        cluster.crash(name)
+    cluster.server = {"requirepass": "new"}
+    node = cluster.boot().nodes["node1"]
+    assert [node.features.authorizer.accepts(b"default", each) for each in (b"old", b"new")] == [False, True]
+
+
+def test_node_with_a_password_is_never_opened_by_nodes_without_one(make_cluster: Maker) -> None:
+    cluster = started(make_cluster)
+    restart(cluster, "node2", requirepass="new")
+    assert str(cluster.nodes["node2"].client().ask("PING")[0]).startswith("-NOAUTH")
+
+
+def test_empty_password_opens_all_nodes(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, requirepass="old")
+    client = cluster.leader().client()
+    client.ask("AUTH old")
+    assert client.call(b"CONFIG", b"SET", b"requirepass", b"") == b"OK"
+    restart(cluster, requirepass="old")
+    assert [node.client().ask("PING") for node in cluster.nodes.values()] == [[b"PONG"]] * 3
+
+
+def test_follower_forwards_no_plaintext_password(make_cluster: Maker, monkeypatch) -> None:
+    cluster = started(make_cluster)
+    frames = []
+    post = cluster.post
+    monkeypatch.setattr(cluster, "post", lambda *mail: (frames.append(mail[2]), post(*mail)))
+    assert cluster.nodes["node2"].client().ask("CONFIG SET timeout 9 requirepass hunter2") == [b"OK"]
+    assert frames
+    assert not any(b"hunter2" in frame for frame in frames)
+    assert valid(cluster, "default", "hunter2", "other") == ["hunter2"]
+    assert "Unknown option" in ask(cluster, "AUTH hunter2", f"CONFIG SET requirepass-sha256 {'0' * 64}")[1]
+
+
+# -- the machines
+
+
+def test_value_must_fit_into_each_running_voter(make_cluster: Maker, monkeypatch) -> None:
+    cluster = started(make_cluster)
+    ballot = cluster.nodes["node3"].features.edited_settings._ballot
+    vote = ballot._own()
+    vote.largest_maxmemory = 64 << 20
+    monkeypatch.setattr(ballot, "_own", lambda: vote)
+    cluster.advance(1_500)
+    assert "node3 has memory for at most 64" in ask(cluster, "CONFIG SET maxmemory 65mb timeout 9")[0]
+    assert shown(cluster, "timeout") == ["0"] * 3
+    cluster.crash("node3")
+    cluster.leader().group.events.peer_lost("node3")
+    assert ask(cluster, "CONFIG SET maxmemory 65mb") == [b"OK"]
+    assert "has memory for at most" in ask(cluster, "CONFIG SET maxmemory 500000gb")[0]
+
+
+def test_node_with_few_open_files_lowers_only_its_own_maxclients(make_cluster: Maker, monkeypatch) -> None:
+    cluster = started(make_cluster, 1)
+    monkeypatch.setattr(in_effect, "raise_open_files_limit", lambda wanted: 50)
+    assert ask(cluster, "CONFIG SET maxclients 100", "CONFIG GET maxclients")[1] == [b"maxclients", b"50"]
+    assert cluster.leader().keyspace.tables.cluster_settings.shared["limits.maxclients"].value == b"100"
+
+
+def test_default_of_the_machine_is_no_value_of_the_files() -> None:
+    assert load([], {}).given == {}
+    assert load(["--maxmemory", "0", "--timeout", "0"], {}).given == {
+        "limits.maxmemory": 0,
+        "server.timeout": 0,
+    }
+    assert decoded("limits.maxmemory", None) == default_maxmemory()
+
+
+def test_each_value_is_decoded_as_it_was() -> None:
+    values = {key: Settings().value(key) for key in OF_CLUSTER - {"server.requirepass"}}
+    assert {key: decoded(key, value) for key, value in encoded(values).items()} == values
+
+
+# -- the override
+
+
+def test_override_needs_no_leader_and_changes_nothing_in_the_cluster(make_cluster: Maker) -> None:
+    cluster = started(make_cluster)
+    ask(cluster, "CONFIG SET maxclients 1 requirepass forgotten")
+    with with_override(cluster, "maxclients 10 requirepass rescue"):
+        for name in cluster.names:
+            cluster.crash(name)
+        node = cluster.boot("node1").advance(1_000).nodes["node1"]
+        clients = [node.client() for _ in range(3)]
+        assert [client.ask("AUTH rescue") for client in clients] == [[b"OK"]] * 3
+        cluster.boot("node2", "node3").elect("node1")
+    cluster.advance(2_500)
+    assert cluster.leader().keyspace.tables.cluster_settings.shared["limits.maxclients"].value == b"1"
+    assert ask(cluster, "AUTH rescue", "CONFIG SET maxclients 20 requirepass repaired") == [b"OK"] * 2
+    restart(cluster)
+    assert valid(cluster, "default", "forgotten", "rescue", "repaired") == ["repaired"]
+    assert [node.settings.limits.maxclients for node in cluster.nodes.values()] == [20] * 3
+
+
+def test_doctor_names_an_override(make_cluster: Maker) -> None:
+    cluster = started(make_cluster)
+    with with_override(cluster, "timeout 5 notify-keyspace-events Kg"):
+        restart(cluster, "node2")
+    ask(cluster, "CONFIG SET timeout 9 notify-keyspace-events Kl")
+    assert shown(cluster, "notify-keyspace-events") == ["lK", "gK", "lK"]
+    _, differs, note = findings(cluster)
+    assert differs.startswith("timeout differs: 5 on node2; 9 on node1, node3")
+    assert differs.endswith("Remove the override")
+    assert note.startswith(
+        "node2 overrides the cluster's value of server.notify_keyspace_events, server.timeout"
+    )
+
+
+def test_forms_of_the_override() -> None:
+    expected = {"limits.maxmemory": b"%d" % GB, "limits.maxmemory_policy_by_db": b"3 allkeys-lru"}
+    text = 'maxmemory 1gb limits.maxmemory_policy_by_db "3 allkeys-lru"'
+    words = ["maxmemory", "1gb", "limits.maxmemory_policy_by_db", "3 allkeys-lru"]
+    assert overrides(load(["--override", *words], {})) == expected
+    assert overrides(load(["--override", text], {})) == expected
+    assert overrides(load([], {"IRONKV_NODE_OVERRIDE": text})) == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("maxmemory", "must be names and values"),
+        ("maxmemory much", "maxmemory: argument must be a memory value"),
+        ("loglevel debug", "loglevel belongs to the node"),
+        ("timeout 1 hunter2 requirepass", "name 2 is no setting of the cluster"),
+    ],
+)
+def test_invalid_override(text: str, message: str) -> None:
+    with pytest.raises(ConfigError, match=message) as raised:
+        load(["--override", text], {})
+    assert "hunter2" not in str(raised.value)
+
+
+# -- CONFIG REWRITE
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_rewritten_file_undoes_no_later_command(make_cluster: Maker, tmp_path: Path, size: int) -> None:
+    cluster = started(make_cluster, size)
+    file = tmp_path / "node.toml"
+    file.write_text("")
+    cluster.leader().settings.config_file = str(file)
+    assert ask(cluster, "CONFIG SET timeout 100", "CONFIG REWRITE", "CONFIG SET timeout 200") == [b"OK"] * 3
+    written = load([str(file)], {}).server.timeout
+    assert written == (100 if size == 1 else 0)
+    restart(cluster, timeout=written)
+    assert shown(cluster, "timeout") == ["200"] * size
+
+
+# -- a restore
+
+
+def test_restore_applies_the_files_and_keeps_other_commands(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, requirepass="production", timeout=100, tcp_keepalive=100)
+    ask(cluster, "AUTH production", "CONFIG SET timeout 200 maxclients 77 protected-mode no")
+    for node in cluster.nodes.values():
+        node.client().send("AUTH production", "SAVE")
+    for node in [*cluster.advance(500).nodes.values()]:
+        directory = node.persistence.directory
+        cluster.crash(node.id)
+        write_origins(directory.path, directory.incarnation, (), "restore1")
+    cluster.server = {"requirepass": "staging", "timeout": 100}
+    node = cluster.boot().nodes["node1"]
+    assert not node.features.authorizer.accepts(b"default", b"production")
+    assert node.settings.server.protected_mode
+    cluster.elect("node1")
+    assert ask(cluster, "AUTH staging", "CONFIG SET maxmemory-samples 9") == [b"OK"] * 2
+    restart(cluster, requirepass="staging", timeout=100)
+    assert valid(cluster, "default", "production", "staging") == ["staging"]
+    for node in cluster.nodes.values():
+        server, limits = node.settings.server, node.settings.limits
+        assert (server.timeout, server.tcp_keepalive, server.protected_mode) == (100, 300, True)
+        assert (limits.maxclients, limits.maxmemory_samples) == (77, 9)
+
+
+# -- an upgrade
+
+
+def before_upgrade(make_cluster: Maker, *timeouts: int) -> Cluster:
+    cluster = make_cluster(3)
+    for name, timeout in zip(cluster.names, timeouts, strict=True):
+        cluster.levels[name] = 7
+        cluster.server = {"timeout": timeout}
+        cluster.boot(name)
+    cluster.elect("node1").client().ask("SET k v")
+    return cluster
+
+
+@pytest.mark.parametrize("timeouts", [(1, 1, 3), (1, 2, 3), (0, 0, 3)])
+@pytest.mark.parametrize("change", ["command", "edit"])
+def test_nodes_that_differ_keep_their_values_until_the_next_change(
+    make_cluster: Maker, timeouts: tuple[int, ...], change: str
+) -> None:
+    cluster = before_upgrade(make_cluster, *timeouts)
+    for name, timeout in zip(cluster.names, timeouts, strict=True):
+        upgrade(cluster, name, timeout=timeout)
+    restart(cluster, "node3", timeout=3)
+    assert shown(cluster, "timeout") == [*map(str, timeouts)]
+    (finding,) = findings(cluster)
+    assert "3 on node3" in finding
+    assert finding.endswith("`ironkv config set timeout VALUE`")
+    if change == "command":
+        ask(cluster, "CONFIG SET timeout 9")
+    else:
+        restart(cluster, "node1", "node2", timeout=9)
+    assert shown(cluster, "timeout") == ["9"] * 3
+
+
+def test_upgrade_shares_what_is_equal_and_keeps_the_commands_before_it(make_cluster: Maker) -> None:
+    cluster = before_upgrade(make_cluster, 1, 1, 1)
+    upgrade(cluster, "node2", timeout=1)
+    upgrade(cluster, "node3", timeout=1)
+    assert cluster.nodes["node2"].client().ask("CONFIG SET maxclients 77") == [b"OK"]
+    assert shown(cluster, "maxclients") == ["10000", "77", "10000"]
+    upgrade(cluster, "node1", timeout=1)
+    assert shown(cluster, "maxclients") == ["10000", "77", "10000"]
+    assert health(cluster.nodes["node2"])["settings_from_node_command"] == "limits.maxclients"
+    restart(cluster, "node3", timeout=5)
+    assert shown(cluster, "timeout") == ["1"] * 3
