@@ -13,6 +13,7 @@ from ironkv.features.acl.commands import AclCommands
 from ironkv.features.acl.edited_users import AwaitingRestoredUsers, EditedUsers
 from ironkv.features.acl.first_users import AwaitingUsers, FirstUsers
 from ironkv.features.acl.protected_mode import ProtectedMode
+from ironkv.features.acl.saved_users import UserSaving
 from ironkv.features.announcements import Announcements
 from ironkv.features.audit.audit import Audit
 from ironkv.features.blocking.blocking import Blocking
@@ -173,6 +174,7 @@ class Features:
         self.acl = AclCommands(server, authorizer.accounts)
         self.edited_users = EditedUsers(server, authorizer, self.lineage)
         self.first_users = FirstUsers(server, authorizer.accounts, self.edited_users)
+        self.user_saving = UserSaving(server, authorizer.accounts, self.first_users)
         self.protected_mode = ProtectedMode(server, authorizer)
         self.scripts = scripts = Scripts(server, authorizer, pubsub, self.monitors)
         self.transactions = transactions = Transactions(server, authorizer, scripts)

@@ -11,7 +11,7 @@ Read the files in this order:
     acl_file        parses the users in a node's settings
     first_users     replicates those users when a new cluster starts
     edited_users    adopts an edit of those users, and applies them after a restore
-    last_adopted    tells an edit of this node's settings from settings that have missed an edit
+    saved_users     serves ACL SAVE, which writes the ACL file of every node
     stale_logins    closes connections that a lagging node has accepted with a revoked password
     stale_denials   keeps a lagging node from rejecting a new password or permission
 """

@@ -10,17 +10,13 @@ leader replicates its file, and a deleted user cannot come back that way. See de
 """
 
 import logging
-import os
-import stat
-from pathlib import Path
 from typing import Any, Final
 
 from ironkv.errors import CommandError
-from ironkv.features.acl.acl_file import check_saveable
 from ironkv.features.acl.edited_users import NAMES_SHOWN, EditedUsers
 from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.resp.quoting import decode_text
-from ironkv.resp.replies import OK, Reply
+from ironkv.resp.replies import Reply
 from ironkv.server.admission import Need
 from ironkv.server.client import Client
 from ironkv.server.feature import Feature, reports, serves
@@ -33,9 +29,7 @@ from ironkv.state.keyspace.observers import Observer
 from ironkv.state.machine.items import Effects
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
-from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER
-from ironkv.storage.directory import replacing
-from ironkv.system.file_status import exists
+from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
 
 log = logging.getLogger(__name__)
 
@@ -65,7 +59,7 @@ class AwaitingUsers(Gate):
 
 
 class FirstUsers(Feature, Observer):
-    """Replicates the users in this node's settings, reports later differences, and serves ACL SAVE."""
+    """Replicates the users in this node's settings, and reports later differences."""
 
     def __init__(self, server: Server, accounts: Accounts, edits: EditedUsers) -> None:
         super().__init__(server)
@@ -152,27 +146,11 @@ class FirstUsers(Feature, Observer):
         if self._accounts.of_file and not self.keyspace.tables.users:
             yield "users_only_in_file", 1
 
-    # -- commands
-
-    @serves("ACL|SAVE")
-    def acl_save(self, client: Client, args: Args) -> Reply:
-        """Write the users of the cluster to this node's ACL file."""
-        if not self.settings.server.aclfile:
-            raise CommandError(NO_FILE)
-        users = {DEFAULT_NAME: DEFAULT_USER, **self._accounts.defined}
-        check_saveable(self.settings, users)
-        path = Path(self.settings.server.aclfile).resolve()  # replace the file, not a symbolic link to it
-        try:
-            with replacing(path) as out:
-                if exists(path):
-                    os.fchmod(out.fileno(), stat.S_IMODE(path.stat().st_mode))
-                out.writelines(users[name].line() + b"\n" for name in sorted(users))
-        except OSError as error:
-            raise CommandError(f"ERR There was an error trying to save the ACLs: {error.strerror}") from None
+    def note_saved(self, users: dict[bytes, User]) -> None:
+        """Take the users that ACL SAVE has written as those of the file."""
         self._of_file = users
         self._edits.note_saved(users)
         self._compare()
-        return OK
 
     @serves("ACL|LOAD")
     def acl_load(self, client: Client, args: Args) -> Reply:
