@@ -27,6 +27,7 @@ from ironkv.modules.archive.cli.restore_steps import (
     NewShard,
     ReplaySection,
     WrittenShard,
+    drop_users,
     end_migration,
     limit_at,
     print_kept_users,
@@ -53,7 +54,8 @@ old cluster can join it. Start the nodes with this `cluster.name`, and with the 
 With a single --into, the node runs alone. To restore into a running cluster, use `ironkv import --flush`.
 
 When the new nodes start, the users in their settings replace those of the same names in the backup. Users
-that were made with ACL SETUSER stay as they were at that time, and the command lists them.
+that were made with ACL SETUSER stay as they were at that time, and so do all users if the settings name none.
+The command lists them, and --drop-users leaves them out.
 
 An archive is restored up to its newest write, or up to the log entry or time in --at. To go beyond a backup
 file, give the data directory of a stopped node as --journal. The node's later log entries are then replayed,
@@ -115,6 +117,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--history", action="append", default=[], metavar="ID",
         help="with a URL: the history to restore, if several are possible; may be repeated for other shards",
     )  # fmt: skip
+    parser.add_argument(
+        "--drop-users", action="store_true",
+        help="leave out the users and passwords of the backup, as for a copy for staging",
+    )  # fmt: skip
     reset_time.add_option(parser)
     arguments.add_identities(parser)
     arguments.add_json(parser)
@@ -132,6 +138,8 @@ def run(options: argparse.Namespace) -> int:
         raise WrongUsage(
             "--at needs --journal or an archive: a backup file contains the data of only one moment"
         )
+    if options.drop_users and options.rejoin:
+        raise WrongUsage("--drop-users does not work with --rejoin, because all shards have the same users")
     if options.history and not is_archive:
         raise WrongUsage("--history works only with the URL of an archive")
     try:
@@ -198,7 +206,7 @@ def _history_of_shard(options: argparse.Namespace, named: History, at_ms: int) -
 
 def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
     """Return the plan for restoring one log. For a shard's log, --rejoin or --unsharded must say how."""
-    changes_state = options.rejoin or options.unsharded or options.reset_time
+    changes_state = options.rejoin or options.unsharded or options.reset_time or options.drop_users
     if not (changes_state or _may_be_in_migration(section)):
         refuse_shard = partial(one_shard.check, options=options)
         return NewShard(options.cluster, options.into, section, None, options.joinable, refuse_shard)
@@ -211,6 +219,8 @@ def _plan(options: argparse.Namespace, section: ReplaySection) -> NewShard:
         one_shard.adapt(machine.keyspace, options, wants_newest=wants_newest)
         if options.reset_time:
             reset_time.apply(machine.keyspace)
+        if options.drop_users:
+            drop_users(machine.keyspace)
         one_shard.begin_history(machine.keyspace, options)
         return machine, term
 
@@ -239,13 +249,14 @@ def _print(options: argparse.Namespace, shard: NewShard, written: WrittenShard) 
                 "digest": manifest.digest.hex(),
                 "directories": directories,
                 "kept_users": written.users,
+                "kept_settings_users": written.settings_users,
             }
         )
         return
     names = ", ".join(f"{name} in {path}" for name, path in shard.nodes.items())
     line(f"cluster {shard.name}: {names}; entry {manifest.index:,}, {counted(manifest.keys, 'key')}")
     line(f"state {manifest.digest.hex()}")
-    print_kept_users(written.users)
+    print_kept_users(written.users, written.settings_users)
     line(_next_step(shard.name, shard.nodes, shard.joinable))
 
 

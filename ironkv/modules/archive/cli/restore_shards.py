@@ -35,6 +35,7 @@ from ironkv.modules.archive.cli.restore_steps import (
     Limit,
     NewShard,
     ReplaySection,
+    drop_users,
     end_migration,
     print_kept_users,
     replay,
@@ -478,6 +479,8 @@ def _second_pass(
         if options.reset_time:
             reset_time.apply(machine.keyspace)
         shared.install(machine.keyspace)
+        if options.drop_users:
+            drop_users(machine.keyspace)
         sharding = Sharding(shard.name, shard.token, new_map, histories=begun)
         machine.keyspace.tables.replace(SHARDING, sharding)
         return machine, term
@@ -496,8 +499,9 @@ def _second_pass(
             "time": shown_time(found[old].time_ms), "keys": manifest.keys, "source": found[old].log.where,
             "directories": {node: str(path) for node, path in into[old].items()},
             "kept_users": written[0].users,  # the first shard decides about the users of all
+            "kept_settings_users": written[0].settings_users,
         }
-        for (old, shard), (manifest, _, _) in zip(shards.items(), written, strict=True)
+        for (old, shard), (manifest, *_) in zip(shards.items(), written, strict=True)
     ]  # fmt: skip
 
 
@@ -542,7 +546,7 @@ def _print(options: argparse.Namespace, results: list[dict[str, Any]]) -> None:
             rows, *(str(each[name]) for name in ("name", "old_name", "slots", "keys", "index", "time"))
         )
     output.report(rows)
-    print_kept_users(results[0]["kept_users"])
+    print_kept_users(results[0]["kept_users"], results[0]["kept_settings_users"])
     line(
         f"{counted(len(results), 'shard')}. To start the nodes, put each directory in the place of its "
         "node's data directory, and set cluster.name in their settings."

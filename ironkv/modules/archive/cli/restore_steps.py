@@ -6,6 +6,7 @@ the result that they want as a list of `NewShard`, and `write_shards` creates th
 A *section* (`ReplaySection`) is a starting state, such as a backup, plus the Raft log entries after it.
 """
 
+import dataclasses
 import secrets
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -29,6 +30,7 @@ from ironkv.cli.offline.create import (
 )
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.cli.output import Report
+from ironkv.config.cluster_values import PASSWORD
 from ironkv.modules.archive.store import backup_file
 from ironkv.modules.archive.store.backup_file import Header, Reader, sharding_of, table_of
 from ironkv.modules.archive.store.catalog import UNLIMITED, Catalog, Point, Snapshot
@@ -40,7 +42,8 @@ from ironkv.state.commands.acl.user_edits import restore_id_for
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.machine.state_machine import StateMachine
 from ironkv.state.tables.registry import Tables
-from ironkv.state.tables.users import DEFAULT_NAME, Users
+from ironkv.state.tables.settings_users import NO_USERS
+from ironkv.state.tables.users import DEFAULT_USER, Users
 from ironkv.storage.origins import Ancestry, shown_id
 from ironkv.storage.snapshots.store import EXTRAS, Manifest, SnapshotStore
 from ironkv.system.cgroups import replay_cache_bytes
@@ -296,7 +299,9 @@ class WrittenShard(NamedTuple):
     manifest: Manifest
     sharding: Sharding | None
     users: list[str]
-    """Names of the users, other than `default`, that are not known to come from the settings."""
+    """Names of the users that are not known to come from the settings. `default` counts if it was changed."""
+    settings_users: list[str]
+    """Names of the users from the former settings. They stay only if the new settings name no users."""
 
 
 def write_shards(shards: Sequence[NewShard], report: Report) -> list[WrittenShard]:
@@ -358,15 +363,33 @@ def _contents_of(path: Path, manifest: Manifest) -> tuple[WrittenShard, Users]:
         extras = snapshots.records(EXTRAS, manifest.index)
     of_settings = {user.name for user in table_of(Tables.settings_users, path, extras).users or ()}
     users = table_of(Tables.users, path, extras)
-    others = users.keys() - of_settings - {DEFAULT_NAME}
-    return WrittenShard(manifest, sharding_of(path, extras), sorted(map(decode_text, others))), users
+    kept = sorted(name for name, user in users.items() if user != DEFAULT_USER)
+    former = [decode_text(name) for name in kept if name in of_settings]
+    others = [decode_text(name) for name in kept if name not in of_settings]
+    return WrittenShard(manifest, sharding_of(path, extras), others, former), users
 
 
-def print_kept_users(names: Sequence[str]) -> None:
-    """Tell the operator of the users whose old passwords a restore may bring back."""
+def drop_users(keyspace: Keyspace) -> None:
+    """Remove all users, so that the new cluster takes those of its settings as any new cluster does."""
+    keyspace.tables.users = Users()
+    keyspace.tables.settings_users = NO_USERS
+    settings = keyspace.tables.cluster_settings
+    shared = {key: each for key, each in settings.shared.items() if key != PASSWORD}
+    keyspace.tables.cluster_settings = dataclasses.replace(settings, shared=shared)
+
+
+def print_kept_users(names: Sequence[str], of_settings: Sequence[str]) -> None:
+    """Tell the operator of the users whose old passwords open the restored cluster."""
     if names:
         output.line(
             "These users keep the passwords and rights that they had at the time of the restored data, "
             f"unless the nodes' settings define them: {', '.join(names)}. Repeat any later ACL SETUSER or "
             "ACL DELUSER."
         )
+    if of_settings:
+        output.line(
+            "These users of the old cluster's settings keep their passwords and rights if the nodes' "
+            f"settings name no users: {', '.join(of_settings)}."
+        )
+    if names or of_settings:
+        output.line("For a copy that no password of the old cluster opens, restore with --drop-users.")

@@ -107,6 +107,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="import only the keys that match a glob pattern",
     )
     parser.add_argument(
+        "--exclude",
+        action="append",
+        default=[],
+        metavar="PATTERN",
+        help="leave out the keys that match a glob pattern; may be repeated",
+    )
+    parser.add_argument(
         "--db",
         action=arguments.Once,
         type=arguments.integer(0, DATABASES - 1),
@@ -202,11 +209,16 @@ def _selected(
     """Yield the keys that the options select, and show the progress. `keys` returns how many are in."""
     size = options.file.stat().st_size if isinstance(options.file, Path) else 0
     matches = None if options.keys is None else matcher(options.keys.encode("utf-8", "surrogateescape"))
+    exclusions = [matcher(pattern.encode("utf-8", "surrogateescape")) for pattern in options.exclude]
+    unused = dict(zip(options.exclude, exclusions, strict=True))
     has_match = False
     for number, item in enumerate(items):
         if options.db in (None, item.db) and (matches is None or matches(item.key)):
             has_match = True
-            yield item
+            if any(excludes(item.key) for excludes in exclusions):
+                unused = {pattern: excludes for pattern, excludes in unused.items() if not excludes(item.key)}
+            else:
+                yield item
         if number % BATCH_KEYS == 0:
             share: float | None
             if isinstance(contents, file.RdbReader):
@@ -216,6 +228,8 @@ def _selected(
             report(f"importing: {keys():,} keys", share)
     if _is_partial(options) and not has_match:
         output.warn("no key of the file matches the --keys or --db that you gave, so no key was imported")
+    for pattern in unused:  # a mistyped pattern would let private data into a copy
+        output.warn(f"--exclude {pattern!r} matches no key")
 
 
 def _check_whole(contents: Contents) -> None:
