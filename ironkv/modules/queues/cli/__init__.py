@@ -3,5 +3,5 @@
 from ironkv.cli.subcommand import Heading, Subcommand
 
 SUBCOMMANDS = (
-    Subcommand(Heading.MANAGE, "queues", f"{__name__}.queues", "Show the job queues and their backlogs"),
+    Subcommand(Heading.MANAGE, "queues", f"{__name__}.queues", "Show the job queues, or the jobs of one"),
 )

@@ -7,18 +7,23 @@ from ironkv.cli.offline.state_listing import StateListing
 from ironkv.modules.queues.cli.columns import STORED, document, table_of
 from ironkv.modules.queues.state.search import QueueSearch
 from ironkv.modules.queues.state.table import urgency
-from ironkv.modules.queues.state.tracking import track
+from ironkv.modules.queues.state.tracking import TrackedQueue, track
 from ironkv.modules.queues.state.view import View
 from ironkv.state.keyspace.keyspace import Keyspace
 
 
-def overview(keyspace: Keyspace) -> dict[str, Any]:
-    """Return the section `queues`, as of the last applied entry; nothing without queues."""
+def queues_in(keyspace: Keyspace) -> list[TrackedQueue]:
+    """Return the queues as of the last applied entry, the longest first."""
     views = {each.index: View(each, keyspace.stamp_ms, None) for each in keyspace.used()}
     places = dict.fromkeys(filter(None, QueueSearch(keyspace).steps()))
-    rows = [queue.row for place in places if (queue := track(views[place.db], place, None))]
-    documents = map(document, sorted(rows, key=urgency))
-    return {"queues": [{field: each[field] for field in STORED} for each in documents]} if rows else {}
+    queues = (track(views[place.db], place, None) for place in places)
+    return sorted(filter(None, queues), key=lambda each: urgency(each.row))
+
+
+def overview(keyspace: Keyspace) -> dict[str, Any]:
+    """Return the section `queues`; nothing without queues."""
+    documents = [document(each.row) for each in queues_in(keyspace)]
+    return {"queues": [{field: each[field] for field in STORED} for each in documents]} if documents else {}
 
 
 LISTING: Final = StateListing(overview, tables={"queues": partial(table_of, "queues")})

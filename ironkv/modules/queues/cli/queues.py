@@ -1,4 +1,4 @@
-"""`ironkv queues`: shows the job queues of a running cluster."""
+"""`ironkv queues`: shows the table of job queues. With a name, `jobs` shows the jobs of that queue."""
 
 import argparse
 
@@ -7,12 +7,15 @@ from rich.text import Text
 
 from ironkv import exit_status
 from ironkv.admin.diagnosis.findings import Level, texts_at
-from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
+from ironkv.admin.diagnosis.node_status import leader_of
 from ironkv.cli import arguments, output
 from ironkv.cli.online.connection_options import access_from, add_options
 from ironkv.cli.online.shard_queries import read_cluster
 from ironkv.modules.queues import checks
+from ironkv.modules.queues.cli import jobs
 from ironkv.modules.queues.cli.columns import document, table_of
+from ironkv.modules.queues.cli.job_sources import stored_keyspace, why_no_table
+from ironkv.modules.queues.cli.listing import overview
 from ironkv.modules.queues.state.table import QueueTable, urgency
 
 
@@ -21,14 +24,34 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "The queues of Celery, RQ, Dramatiq, BullMQ and Sidekiq are found by their keys, and so are consumer "
         "groups. Other lists and sorted sets appear once workers have waited for them. A dash stands for a "
         "figure that the library does not store. The exit status is 0 even if a queue is stuck, and 1 if a "
-        "shard cannot be asked."
+        "shard cannot be asked.\n\n" + jobs.EPILOG
     )
+    jobs.add_arguments(parser)
     arguments.add_json(parser)
     add_options(parser)
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show the queues of all shards, and return the exit status."""
+    """Run `ironkv queues`, and return the exit status."""
+    jobs.check_usage(options)
+    if "name" in options:
+        return jobs.run(options)
+    return _show_stored(options) if "source" in options else _show_running(options)
+
+
+def _show_stored(options: argparse.Namespace) -> int:
+    rows = overview(stored_keyspace(options)).get("queues", [])
+    if options.json:
+        output.as_json({"queues": rows, "is_complete": True, "warnings": [], "problems": []})
+    elif rows:
+        output.report(table_of("", rows))
+    else:
+        output.line("no queues were found")
+    return 0
+
+
+def _show_running(options: argparse.Namespace) -> int:
+    """Show the queues of all shards."""
     cluster = read_cluster(access_from(options), "queues")
     queues = []
     warnings = []
@@ -37,8 +60,7 @@ def run(options: argparse.Namespace) -> int:
     for shard, nodes in cluster.by_shard.items():
         leader = leader_of(nodes)
         if leader is None or "queue_table" not in leader.info:
-            why = "there is no leader" if leader is None else _why_no_table(leader)
-            problems.append(f"the queues{f' of {shard}' * bool(shard)} are not known: {why}")
+            problems.append(why_no_table(shard, leader))
             continue
         table = msgspec.json.decode(leader.info["queue_table"], type=QueueTable)
         is_complete &= table.is_complete
@@ -62,7 +84,3 @@ def run(options: argparse.Namespace) -> int:
         for each in problems:
             output.out.print(Text(f"✗ {each}", "bold red"), soft_wrap=True)
     return exit_status.FAILED if problems else 0
-
-
-def _why_no_table(leader: NodeStatus) -> str:
-    return f"the leader {leader.id} has only just started, or runs a version that does not show queues"
