@@ -120,14 +120,30 @@ def test_exact_name_always_matches(page: Page, node: Node, client: Client) -> No
     for name in names:
         page.enter("#pattern", name)
         page.click("[aria-label='Scan again']")
-        page.wait(f"document.querySelectorAll('#tree a').length === {2 if name == 'tag[1]' else 1}")
+        page.wait("document.querySelectorAll('#tree a').length === 1")
         page.find("#tree a", name)
     for key in ("hash", "set", "zset"):
         page.log_in(url(node, f"/keys#key={key}"), TOKEN)
         page.enter("#value [type=search]", "tag[1]")
         page.find("#value form", then="it.requestSubmit()")
-        page.find("#value .foot", "2 of 4")
-        assert [text[:4] for text in page.texts("#elements td.wrap") if "tag" in text] == ["tag[", "tag1"]
+        page.find("#value .foot", "1 of 4")
+        assert [text[:4] for text in page.texts("#elements td.wrap") if "tag" in text] == ["tag["]
+
+
+def test_filter_finds_a_part_of_a_name_with_brackets(page: Page, node: Node, client: Client) -> None:
+    for name in ("rq:mail[eu]:1", "rq:maile", "q:App\\Jobs\\Mail", "a\0b"):
+        client.call("SET", name, 1)
+    page.log_in(url(node, "/keys"), TOKEN)
+    for text, found in (
+        ("mail[eu]", "[eu]:1"),
+        ("*l[eu]", "maile"),
+        ("App\\Jobs", "Mail"),
+        ("\\x00", "a\\x00b"),
+    ):
+        page.enter("#pattern", text)
+        page.click("[aria-label='Scan again']")
+        page.find("#tree a", found)
+        assert len(page.texts("#tree a")) == 1
 
 
 def test_slow_command_shows_a_long_name_of_its_client(page: Page, node: Node, client: Client) -> None:

@@ -62,10 +62,15 @@ export const unescaped = (text) => encode(text).replace(/\\(x[0-9a-fA-F]{2}|[^]|
   return byte;
 });
 
-// Return the MATCH pattern for a filter. Text without wildcards may occur anywhere; \xHH stands for a byte.
+// Return the MATCH pattern for a filter; \xHH stands for a byte. A filter with * or ? is a pattern. Any other is text
+// that may occur anywhere, with its brackets and backslashes, as in `mail[eu]` or `App\Jobs`.
 export function patternOf(filter) {
-  const pattern = encode(filter).replace(/\\(x[0-9a-fA-F]{2}|[nrt]|[^])/g, (all, code) => (/^(x..|[nrt])$/.test(code) ? `\\${unescaped(all)}` : all));
-  return /[*?[]/.test(filter.replace(/\\[^]/g, "")) ? pattern : `*${pattern}*`;
+  const isPattern = /[*?]/.test(filter.replace(/\\[^]/g, ""));
+  const pattern = encode(filter).replace(/\\(?:x[0-9a-fA-F]{2}|[nrt]|[\\*?[\]])?|[[\]]/g, (found) => {
+    if (/^\\[xnrt]/.test(found)) return `\\${unescaped(found)}`;
+    return found.length === 1 && !isPattern ? `\\${found}` : found;
+  });
+  return isPattern ? pattern : `*${pattern}*`;
 }
 
 // Return the names, in base64, that a filter spells out: as it is typed, and with its escapes resolved.
