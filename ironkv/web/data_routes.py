@@ -38,8 +38,10 @@ class DataRoute(NamedTuple):
     work: Callable[[key_browser.RunCommand, Any], Awaitable[object]]
     """The handler. It gets a function that runs a command, and the decoded body.
 
-    It returns the data for the JSON response, or raises ErrorReply.
+    It returns the data for the JSON response, or raises ErrorReply or `key_editor.Conflict`.
     """
+    is_change: bool = False
+    """Whether the handler writes, which needs the token."""
 
 
 class DataRoutes:
@@ -50,6 +52,7 @@ class DataRoutes:
 
     def routes(self) -> list[web.RouteDef]:
         further = [each for routes in provided(lambda module: module.console_routes) for each in routes]
+        further.append(DataRoute("/api/edit", key_editor.EditRequest, key_editor.edit, is_change=True))
         return [
             web.get("/api/commands", self._commands),
             web.post("/api/command", self._command),
@@ -57,8 +60,7 @@ class DataRoutes:
             web.post("/api/keys", self._keys),
             web.post("/api/types", self._types),
             web.post("/api/value", self._value),
-            web.post("/api/edit", self._edit),
-            *(web.post(each.path, partial(self._answer, kind=each.body, work=each.work)) for each in further),
+            *(web.post(each.path, partial(self._serve, each)) for each in further),
         ]
 
     async def _commands(self, request: web.Request) -> web.Response:
@@ -84,10 +86,10 @@ class DataRoutes:
     async def _value(self, request: web.Request) -> web.Response:
         return await self._answer(request, key_browser.ValueRequest, key_browser.describe)
 
-    async def _edit(self, request: web.Request) -> web.Response:
-        if not self._runner.may_write:
+    async def _serve(self, route: DataRoute, request: web.Request) -> web.Response:
+        if route.is_change and not self._runner.may_write:
             raise web.HTTPForbidden(text="changes from the console need the setting http.token\n")
-        return await self._answer(request, key_editor.EditRequest, key_editor.edit)
+        return await self._answer(request, route.body, route.work)
 
     async def _answer[Body: _InDatabase](
         self,

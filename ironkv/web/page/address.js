@@ -38,6 +38,22 @@ export function indexView() {
   return { index: given.get("index") ?? null, query: decode(given.get("query") ?? ""), offset: Number.isInteger(offset) && offset > 0 ? offset : 0 };
 }
 
+// Return the address of the jobs of a queue. `name` is text, as in the table of queues.
+export function jobsAddress({ name, kind, db }, stage = "waiting") {
+  const parts = [`queue=${quote(encode(name))}`, `kind=${quote(kind)}`, db && `db=${db}`, stage !== "waiting" && `jobs=${stage}`];
+  return `/queues#${parts.filter(Boolean).join("&")}`;
+}
+
+export const STAGES = ["waiting", "running", "delayed", "failed"];
+
+// Return the queue and the stage that the address names, or null for the table of all queues.
+export function jobsView() {
+  const given = fragment();
+  if (given.get("queue") === undefined) return null;
+  const stage = STAGES.find((each) => each === given.get("jobs")) ?? "waiting";
+  return { name: decode(given.get("queue")), kind: given.get("kind") ?? "", db: Number(given.get("db") ?? 0), stage };
+}
+
 export function go(address) {
   if (address !== location.pathname + location.hash) history.pushState(null, "", address);
   dispatchEvent(new PopStateEvent("popstate"));

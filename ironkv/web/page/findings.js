@@ -1,9 +1,11 @@
 // What is wrong with the cluster, in words: the findings of the doctor. The proxies arrive with them.
 
+import { jobsAddress } from "/console/address.js";
 import { ask } from "/console/api.js";
 import { sentence } from "/console/dialog.js";
 import { byId, fill, icon, make, update } from "/console/dom.js";
 import { count, counted, cpu, duration, moment } from "/console/format.js";
+import { queueTitled } from "/console/jobs.js";
 
 const EVERY_MS = 2000;
 const TIMEOUT_MS = 10000;
@@ -14,9 +16,15 @@ let verdict = null;
 export const level = () => verdict?.level ?? null;
 
 // Commands are between backticks.
-function words({ text, since, shard }) {
-  const parts = text.replace("{since}", since ? moment(since) : "").split("`");
-  return make("span", {}, shard ? `${shard}: ` : null, parts.map((part, index) => (index % 2 ? make("code", {}, part) : part)));
+const marked = (text, since) => text.replace("{since}", since ? moment(since) : "").split("`")
+  .map((part, index) => (index % 2 ? make("code", {}, part) : part));
+
+// The name of a queue is the user's text, in which a backtick means nothing.
+function words({ text, since, shard, queue }) {
+  const [before, ...rest] = queue ? text.split(`queue ${queue}`) : [text];
+  const row = queue && queueTitled(queue, shard);
+  const name = ["queue ", row ? make("a", { href: jobsAddress(row), title: "Show its jobs" }, queue) : queue];
+  return make("span", {}, shard ? `${shard}: ` : null, marked(before, since), rest.map((part, index) => [index ? `queue ${queue}` : name, marked(part, since)]));
 }
 
 export function drawFindings() {

@@ -4,7 +4,7 @@ import { change } from "/console/api.js";
 import { decode, encode, escaped, isText, shown, unescaped } from "/console/bytes.js";
 import { labelled, openDialog, sentence, toast } from "/console/dialog.js";
 import { icon, make } from "/console/dom.js";
-import { jobLabel } from "/console/jobs.js";
+import { jobLabel, removalWarning } from "/console/jobs.js";
 import { JSON_TYPE } from "/console/key_tree.js";
 import { elsewhere } from "/console/shards.js";
 import { indented } from "/console/viewer.js";
@@ -201,7 +201,8 @@ export class KeyEditor {
 
   remove(type, old, current) {
     this.openElement(type, old, type === "list" ? current : () => null, {
-      title: `Remove this ${NOUNS[type][0]}?`, action: "Remove", danger: true, notice: `${sentence(NOUNS[type][0])} removed`, body: type === "list" ? quoteElement(old.value) : quote(old.name),
+      title: `Remove this ${NOUNS[type][0]}?`, action: "Remove", danger: true, notice: `${sentence(NOUNS[type][0])} removed`,
+      body: make("div", { class: "group" }, type === "list" ? quoteElement(old.value) : quote(old.name), removalWarning(this.db, this.key)),
       edit: (element) => ({ do: "remove", type, old: packed(type === "list" ? element : { name: element.name }) }),
     });
   }

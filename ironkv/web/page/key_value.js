@@ -6,7 +6,7 @@ import { exactNames, patternOf, shown } from "/console/bytes.js";
 import { openDialog, sentence } from "/console/dialog.js";
 import { byId, figures, fill, icon, iconButton, make, segments, update } from "/console/dom.js";
 import { count, counted, duration, moment, size } from "/console/format.js";
-import { jobLabel, nextEndOf } from "/console/jobs.js";
+import { jobLabel, learnJobs, nextEndOf, queueNote } from "/console/jobs.js";
 import { KeyEditor, NOUNS } from "/console/key_editor.js";
 import { JSON_TYPE, typeBadge } from "/console/key_tree.js";
 import { elsewhere } from "/console/shards.js";
@@ -73,8 +73,10 @@ export class ValuePane {
         db: this.db, key: btoa(this.key), at: starts.at(-1), reverse: this.reverse, match: btoa(this.filter && patternOf(this.filter)),
         exact: exactNames(this.filter),
       });
+      const elements = ["list", "zset"].includes(value.type) ? value.page.rows.map(([cell]) => cellOf(cell).bytes) : [];
+      await learnJobs(elements);
       if (!isCurrent()) return;
-      if (value.type === "list") this.nextEnd ??= nextEndOf(this.db, this.key, value.page.rows.map(([cell]) => cellOf(cell).bytes));
+      if (value.type === "list") this.nextEnd ??= nextEndOf(this.db, this.key, elements);
       if (value.type === "list" && this.nextEnd === "tail" && this.reverse === null) {
         this.reverse = true;
         return this.load([""]);
@@ -164,7 +166,7 @@ export class ValuePane {
     const focused = byId("value").contains(document.activeElement) && document.activeElement.ariaLabel;
     const rows = this.rows();
     if (this.value.is_summary) return this.drawSummary(rows);
-    const [tools, content] = TEXT_TYPES.includes(this.value.type) ? this.text(rows[0][0].bytes) : [this.tools(), [this.groups(), this.table(rows)]];
+    const [tools, content] = TEXT_TYPES.includes(this.value.type) ? this.text(rows[0][0].bytes) : [this.tools(), [queueNote(this.db, this.key), this.groups(), this.table(rows)]];
     const body = make("div", { class: "body" }, content);
     this.drawFacts();
     byId("value").replaceChildren(this.head(), this.facts, make("div", { class: "tools" }, tools), body, this.pager(rows));
