@@ -27,6 +27,7 @@ from tests.applications.catalog import Application, settings_for
 from tests.applications.report import table
 from tests.applications.running import Running, kill_with_children
 from tests.applications.stores import IronKV, Redis, Store
+from tests.applications.verdict import HARMS
 from tests.applications.workloads import WORKLOADS
 from tests.support.proxy_process import started_proxy
 
@@ -56,6 +57,7 @@ SILENCE_S: Final = 1.5
 """Seconds between the death of a machine and the next jobs."""
 IDLE_S: Final = 15
 BLOCK: Final = re.compile(r"(?<=<!-- measured: restarts -->\n).*?(?=<!-- end -->)", re.DOTALL)
+README_ROW: Final = re.compile(r"^\| its worker is killed .*", re.MULTILINE)
 
 
 class Tally(NamedTuple):
@@ -266,3 +268,13 @@ def write_block(page: Path, results: Results) -> None:
     before = page.read_text() if page.exists() else ""
     after, found = BLOCK.subn(lambda _: text, before)
     page.write_text(after if found else before + text)
+
+
+def write_readme_row(readme: Path, results: Results) -> None:
+    """Replace the row of the killed Celery worker, if it was measured."""
+    if (KILLED, "Celery") in results:
+        ours, theirs = results[KILLED, "Celery"]
+        lost = HARMS["lost"]
+        cells = [f"its worker is killed {ours.restarts} times", lost.times(ours.lost)]
+        cells += [f"**{lost.times(theirs.lost)}** on a single server", "the same"]
+        readme.write_text(README_ROW.sub(f"| {' | '.join(cells)} |", readme.read_text()))

@@ -108,6 +108,8 @@ def main() -> int:
         backlog.write_block(asked.write, drained)
     if asked.write and tallies:
         restarts.write_block(asked.write, tallies)
+    if asked.write == PAGE:
+        restarts.write_readme_row(ROOT / "README.md", tallies)
     red = sum(len(row.problems()) for row in rows.values())
     red += sum(not ironkv.is_green for ironkv, _ in drained.values())
     red += sum(not restarts.is_green(*cell, *both) for cell, both in tallies.items())

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from ironkv.config.cluster_values import PASSWORD, PROTECTED_MODE, Values
 from ironkv.raft.voters import majority
-from ironkv.state.tables.cluster_settings import DIFFERENT, ClusterSettings, SharedSetting, SettingSource
+from ironkv.state.tables.cluster_settings import DIFFERENT, ClusterSettings, SettingSource, SharedSetting
 
 OUTVOTED_MAX: Final = 256
 OF_ACCESS: Final = (PASSWORD, PROTECTED_MODE)

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
+from tests.applications import restarts
 from tests.applications.catalog import ROOT
 from tests.applications.load import Counts
 from tests.applications.report import table
@@ -43,7 +44,8 @@ def problems(results: Iterable[Result]) -> list[str]:
 def write_pages(results: Sequence[Result]) -> None:
     """Replace the measured blocks of the page and of the README. Raises ValueError if one is missing."""
     _replace_block(PAGE, f"{_conditions(results)}\n\n{tables(results)}")
-    _replace_block(README, readme_table(results))
+    of_workers = restarts.README_ROW.findall(README.read_text())  # the table of applications measures it
+    _replace_block(README, "\n".join([readme_table(results), *of_workers]))
 
 
 def _replace_block(page: Path, text: str) -> None:
@@ -80,8 +82,8 @@ def readme_table(results: Sequence[Result]) -> str:
         for setup in setups:
             runs = _runs(results, fault, setup, "Celery")
             cells.append(", ".join([*(_harms(runs, IN_README) or [UNHARMED]), _pause(runs)]))
-        rows.append([title, *cells])
-    return table(["Celery, when the primary's", *(SETUPS[setup].title for setup in setups)], rows)
+        rows.append([f"the primary's {title}", *cells])
+    return table(["Celery, when", *(SETUPS[setup].title for setup in setups)], rows)
 
 
 def _runs(results: Iterable[Result], fault: str, setup: str, name: str) -> list[Counts]:

@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Final
 
 from ironkv.raft.voters import majority
-from ironkv.state.tables.cluster_settings import ClusterSettings, SharedSetting, SettingSource
+from ironkv.state.tables.cluster_settings import ClusterSettings, SettingSource, SharedSetting
 from tests.sim.checks import must
 
 if TYPE_CHECKING:

@@ -1,6 +1,6 @@
 """The sample of the cluster's settings, for `test_tables`. `tests/features/settings` has their use."""
 
-from ironkv.state.tables.cluster_settings import DIFFERENT, ClusterSettings, SharedSetting, SettingSource
+from ironkv.state.tables.cluster_settings import DIFFERENT, ClusterSettings, SettingSource, SharedSetting
 
 
 def sample() -> ClusterSettings:
