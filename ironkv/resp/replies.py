@@ -302,6 +302,13 @@ def _array(out: list[bytes], value: Sequence[Reply], proto: int) -> None:
     _items(out, value, proto)
 
 
+def _popped(out: list[bytes], value: Popped, proto: int) -> None:
+    if type(element := value[-1]) is bytes:  # the reply of BLPOP, which every replica encodes
+        out += b"*2\r\n$%d\r\n%b\r\n$%d\r\n" % (len(value[0]), value[0], len(element)), element, CRLF
+    else:
+        _array(out, value, proto)
+
+
 def _members(out: list[bytes], value: Members, proto: int) -> None:
     out.append((b"*%d\r\n" if proto == 2 else b"~%d\r\n") % len(value))
     _items(out, value, proto)
@@ -405,7 +412,7 @@ ENCODERS: Final[dict[type, Callable[[list[bytes], Any, int], None]]] = {
     Status: _wire,
     list: _array,
     tuple: _array,
-    Popped: _array,
+    Popped: _popped,
     dict: _map,
     Members: _members,
     Pairs: _pairs,
@@ -444,6 +451,8 @@ def size_of(reply: Reply) -> int:
     """Return the approximate bytes of a reply: those of its strings, and 8 for each element."""
     if type(reply) is bytes:
         return len(reply)
+    if type(reply) is Popped and type(reply[-1]) is bytes:
+        return 16 + len(reply[0]) + len(reply[1])
     size = 0
     left = [reply]
     while left:
@@ -452,7 +461,7 @@ def size_of(reply: Reply) -> int:
             size += len(each)
         elif isinstance(each, (list, tuple)):
             size += 8 * len(each)
-            if len(each) >= MANY and {*map(type, each)} == _ONLY_BYTES:
+            if {*map(type, each)} == _ONLY_BYTES:
                 size += sum(map(len, each))
             else:
                 left += each

@@ -269,7 +269,8 @@ class Blocking(Feature, Observer):
             nothing = not self._wakes_to_wrong_type(waiter)
         elif isinstance(reply, WrongType) and waiter.reading is not None:
             nothing = True  # XREAD gets this error only once another of its keys has news (`_read`)
-        if not nothing and reply is not NULL_ARRAY and (first := self._overtaken(waiter, reply)) is not None:
+        may_overtake = self.queues and not nothing and reply is not NULL_ARRAY
+        if may_overtake and (first := self._overtaken(waiter, reply)) is not None:
             first.client.note_write(waiter.batch)
             self.resolve(first, reply)
             waiter.command.usage.unfinished -= 1  # count the attempt as the completed call of `first`

@@ -98,11 +98,6 @@ class Tables:
         if self._on_change is not None:
             self._on_change(table, contents)
 
-    def report(self, table: Table[Any]) -> None:
-        """Report a change in place. This is faster than `changing`, and must not be used on a draft."""
-        if self._on_change is not None:
-            self._on_change(table, vars(self)[table.name])
-
     def flush(self, databases: Container[int]) -> None:
         """Let each table drop what belongs to the databases with these indexes (`Table.after_flush`)."""
         for table in TABLES:
