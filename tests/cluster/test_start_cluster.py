@@ -425,6 +425,21 @@ def test_node_that_does_not_stop_in_time_is_killed(script: Script) -> None:
     assert script.pids() == [None, None, None]
 
 
+@pytest.mark.nightly
+def test_stop_needs_no_kill_for_a_proxy_that_waits_out_an_outage(script: Script) -> None:
+    (port,) = free_ports(1)
+    try:
+        assert script.run("start", "--proxy-port", str(port)).returncode == 0
+        with socket.create_connection(("127.0.0.1", port)) as worker:
+            worker.sendall(b"PING\r\nBLPOP jobs 0\r\n")
+            assert worker.recv(100) == b"+PONG\r\n"
+            assert script.run("stop", "node1", "node2").returncode == 0
+    finally:
+        stopped = script.run("stop")
+    assert "stopping proxy" in stopped.stdout
+    assert "killing it" not in stopped.stdout
+
+
 @pytest.mark.system
 def test_node_that_exits_at_once_is_reported_with_its_log(script: Script) -> None:
     config = script.nodes[0].settings.config

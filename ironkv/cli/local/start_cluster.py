@@ -238,7 +238,7 @@ def _bring_up(
 
 def _shut_down(nodes: Sequence[Node], proxy: LocalProxy | None, grace_s: float) -> list[BackgroundProgram]:
     """Stop the proxy first, so that its last requests get their replies. Return all that were running."""
-    stopped = [] if proxy is None else lifecycle.stop([proxy], grace_s)
+    stopped = [] if proxy is None else lifecycle.stop([proxy], grace_s, signals_twice=True)
     return stopped + lifecycle.stop(nodes, grace_s)
 
 
