@@ -46,6 +46,8 @@ class SilentReceivers:
             return False
         relay: Relay = client.origin_node
         limit_ms = 1000 * SILENT_RELAY_S
+        if relay == self._group.settings.node.id:  # the follower has become the leader
+            return False
         if relay:
             limit_ms = max(limit_ms, SILENT_HEARTBEATS * self._group.settings.raft.heartbeat_ms)
         elif client.recorder is not None:
