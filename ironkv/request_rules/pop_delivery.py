@@ -12,7 +12,7 @@ balancers close every connection with a reset. So only these cases count as proo
     what happens                                       why the client cannot have the element
     -----------------------------------------------    -----------------------------------------------------
     The connection ends, or the client gets an         The end of the reply was never sent.
-    error, before the reply is sent completely.
+    error, before the whole reply has left.
 
     The client has sent EOF. It gets only the first    The same. A closed socket answers with a reset. If
     byte, as a *probe*, and a reset follows.           the byte is acknowledged, the client gets the rest.
@@ -31,6 +31,7 @@ may be meant to discard, and the later requests of a pipeline may rely on the po
 """
 
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Final, Protocol
 
@@ -44,6 +45,8 @@ LOOK_MAX_S: Final = 0.5
 """Seconds between two looks at a probe. The time doubles from the first value to the second."""
 RESET_WITHIN_S: Final = 10.0
 """Seconds after a reply in which a TCP reset counts. Later, a firewall may be answering a keepalive probe."""
+LONG_REPLY_BYTES: Final = 16 << 10
+"""Size from which a reply may wait in the buffers of this machine until its client reads."""
 PROGRAM_OF_LIBRARY: Final = frozendict({b"redis-py": "python"})
 """The program that runs each library which is tested to close normally, by its CLIENT SETINFO name."""
 
@@ -65,7 +68,11 @@ def has_elements(wire: bytes) -> bool:
 
 
 class TakenPop(Protocol):
-    """A pop that may have taken elements. Exactly one of its methods is called, once."""
+    """A pop that may have taken elements. Exactly one of its two methods is called, once."""
+
+    @property
+    def has_large_reply(self) -> bool:
+        """Whether the reply may have been passed on in parts, and takes memory until the pop is settled."""
 
     def put_back(self) -> None:
         """Have the elements returned to their key."""
@@ -83,6 +90,9 @@ class PopReceiver(Protocol):
     def has_accepted_output(self) -> bool | None:
         """Return True if all output is acknowledged, False if the connection is broken, and else None."""
 
+    def has_unsent_output(self) -> bool:
+        """Return whether the end of the output has certainly not left this machine."""
+
     def end_probe(self, rest: bytes) -> None:
         """Send the output that `PopDelivery.outgoing` has held back. The connection may be closed now."""
 
@@ -93,6 +103,7 @@ class PopDelivery:
     __slots__ = (
         "_call_later",
         "_held",
+        "_is_long",
         "_now",
         "_pop",
         "_receiver",
@@ -116,6 +127,7 @@ class PopDelivery:
         self._pop: TakenPop | None = None
         self._unsent = 0
         """Bytes of output up to the end of the pop's reply that have not passed `outgoing`."""
+        self._is_long = False
         self._sent_at = 0.0
         self._held: list[bytes] | None = None
         """Output behind a probe; None if no probe is out."""
@@ -140,6 +152,7 @@ class PopDelivery:
         self.leave_taken()
         self._pop = pop
         self._unsent = unsent
+        self._is_long = unsent >= LONG_REPLY_BYTES or pop.has_large_reply
         if not unsent:
             self.leave_taken()
         elif self._receiver is None:
@@ -160,9 +173,11 @@ class PopDelivery:
             self._held = [data[1:]]
             self._look_later(self._held, 0.0, 0.0)
             return data[:1]
-        if self._trusts_reset_s and len(data) == self._unsent:
+        if (self._trusts_reset_s or self._is_long) and len(data) == self._unsent:
             self._unsent = 0
             self._sent_at = self._now()
+            if self._is_long:
+                self._call_later(LOOK_FIRST_S, partial(self._look_at_long_reply, self._pop))
         else:
             self.leave_taken()
         return data
@@ -183,15 +198,17 @@ class PopDelivery:
 
     def on_close(self, error: Exception | None) -> None:
         """Note that nothing more can be sent. `error` is what has ended the connection, if anything."""
-        if self._pop is not None:
-            is_unread = (
-                isinstance(error, ConnectionResetError) and self._now() - self._sent_at < self._trusts_reset_s
-            )
-            if self._unsent or is_unread:
-                self._put_back()
-            else:
-                self.leave_taken()
+        if self._pop is not None and (self._unsent or self._is_unread_after(error)):
+            self._put_back()
+        self.leave_taken()
         self._receiver = None
+
+    def _is_unread_after(self, error: Exception | None) -> bool:
+        """Return whether the end of the connection proves that the reply, which was written, is not read."""
+        if isinstance(error, ConnectionResetError) and self._now() - self._sent_at < self._trusts_reset_s:
+            return True
+        # After an orderly close, the kernel would still send the rest.
+        return error is not None and self._receiver is not None and self._receiver.has_unsent_output()
 
     def _put_back(self) -> None:
         pop = self._pop
@@ -215,6 +232,16 @@ class PopDelivery:
             self.leave_taken()
         else:
             self._look_later(held, waited_s, min(max(waited_s / 2, LOOK_FIRST_S), LOOK_MAX_S))
+
+    def _look_at_long_reply(self, pop: TakenPop) -> None:
+        """Leave a long reply taken once it has left, so that no node holds it during the whole job."""
+        if pop is not self._pop or self._receiver is None:
+            return
+        may_be_reset = self._now() - self._sent_at < min(self._trusts_reset_s, RESET_WITHIN_S)
+        if may_be_reset or self._receiver.has_unsent_output():
+            self._call_later(LOOK_MAX_S, partial(self._look_at_long_reply, pop))
+        else:
+            self.leave_taken()
 
     def _end_probe(self, rest: bytes) -> None:
         self._held = None

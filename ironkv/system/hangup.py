@@ -18,6 +18,10 @@ _SO_NWRITE: Final = 0x1024
 """Darwin's socket option for the number of bytes in the send buffer."""
 _TCP_INFO: Final = struct.Struct("=16xI208xI")
 """The fields `tcpi_snd_mss` and `tcpi_snd_wnd` of Linux's `struct tcp_info`. The latter needs Linux 5.4."""
+_SIOCOUTQNSD: Final = 0x894B
+"""Linux's ioctl for the number of bytes in the send buffer that were never transmitted."""
+_FAREWELL_BYTES: Final = 64
+"""Upper bound of the bytes with which TLS and TCP end a connection."""
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
 """Value of SO_LINGER with which closing a socket resets its connection."""
 _FEW_BYTES: Final = 4 << 10
@@ -57,6 +61,21 @@ def has_accepted_output(transport: asyncio.WriteTransport) -> bool | None:
     if poller.poll(0):
         return False
     return None if transport.get_write_buffer_size() or in_send_buffer(transport) else True
+
+
+@singledispatch
+def has_unsent_output(transport: asyncio.WriteTransport) -> bool:
+    """Return whether the end of the output has certainly not left this machine, even after a reset.
+
+    A transport without a socket, as in simulation tests, registers its own implementation.
+    """
+    sock = transport.get_extra_info("socket")
+    if sock is None or sock.fileno() < 0:
+        return False
+    unsent = transport.get_write_buffer_size()
+    with contextlib.suppress(OSError):  # only Linux tells, and only for TCP
+        unsent += int.from_bytes(fcntl.ioctl(sock.fileno(), _SIOCOUTQNSD, bytes(4)), sys.byteorder)
+    return unsent > _FAREWELL_BYTES
 
 
 def is_unix_socket(transport: asyncio.BaseTransport) -> bool:

@@ -4,10 +4,12 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from ironkv.system.hangup import has_accepted_output, has_hung_up, is_delivering
+from ironkv.system.hangup import has_accepted_output, has_hung_up, has_unsent_output, is_delivering
 from ironkv.system.keepalive import unacknowledged_s
 from tests.support.virtual_cluster import Socket
 
+KERNEL_BYTES = 128 << 10
+"""Unread bytes that have arrived at the other end. Any further ones have not left the sender."""
 Post = Callable[[Callable[[], None]], None]
 """Runs work later in the process at one end."""
 
@@ -181,6 +183,7 @@ class End:
 
 has_hung_up.register(End, End.is_hung_up)
 has_accepted_output.register(End, End.has_accepted_output)
+has_unsent_output.register(End, lambda end: end.get_write_buffer_size() > KERNEL_BYTES)
 unacknowledged_s.register(End, End.unacknowledged_s)
 is_delivering.register(End, lambda end: end.get_write_buffer_size() > 0)
 

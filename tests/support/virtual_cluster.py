@@ -44,7 +44,7 @@ from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.storage.io_thread import Done
 from ironkv.system import clock
 from ironkv.system.clock import ClusterClock
-from ironkv.system.hangup import has_accepted_output, has_hung_up, is_delivering
+from ironkv.system.hangup import has_accepted_output, has_hung_up, has_unsent_output, is_delivering
 from tests.support import versions
 from tests.support.exceptions import Planted, Unexpected
 
@@ -651,6 +651,7 @@ class Transport:
 
 has_hung_up.register(Transport, lambda transport: transport.is_hung_up)
 has_accepted_output.register(Transport, lambda transport: not (transport.has_left or transport.aborted))
+has_unsent_output.register(Transport, lambda transport: False)
 is_delivering.register(Transport, lambda transport: transport.get_write_buffer_size() > 0)
 
 

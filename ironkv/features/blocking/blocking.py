@@ -295,9 +295,9 @@ class Blocking(Feature, Observer):
             queue.note_idle(waiter)
             self._ready[queue] = None  # an element may have arrived meanwhile
 
-    def tried_too_late(self, waiter: Waiter, reply: Reply) -> None:
-        """Put back what an attempt has taken for a client that has left."""
-        if type(reply) is Popped and waiter.may_return:
+    def put_back(self, reply: Reply) -> None:
+        """Put back what an attempt has taken, because its client will never get this reply."""
+        if type(reply) is Popped:
             self._returns.return_own(reply)
 
     def _overtaken(self, waiter: Waiter, reply: Reply) -> Waiter | None:

@@ -8,7 +8,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import count
-from typing import Final
+from typing import ClassVar, Final
 
 from ironkv.features.returns import messages
 from ironkv.replication.group import Group
@@ -97,6 +97,7 @@ class OwnPop:
 
     returns: PendingReturns
     reply: Popped
+    has_large_reply: ClassVar = False
 
     def put_back(self) -> None:
         self.returns.return_own(self.reply)

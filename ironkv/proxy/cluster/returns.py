@@ -105,6 +105,10 @@ class ProxiedPop:
     group: OpenRequestGroup
     user: bytes
 
+    @property
+    def has_large_reply(self) -> bool:
+        return self.group.has_large_reply
+
     def put_back(self) -> None:
         self.returns.put_back(self.group, self.user)
 

@@ -6,7 +6,8 @@ from ironkv.state.tables import sessions
 from ironkv.state.tables.large_replies import GRACE_MS, LargeReplies
 from tests.features.returns.workers import Site
 
-pytestmark = pytest.mark.parametrize("site", ["proxy", "follower"], indirect=True)
+pytestmark = pytest.mark.extended
+RELAYED = pytest.mark.parametrize("site", ["proxy", "follower"], indirect=True)
 JOB = b"j" * (3 << 20)
 
 
@@ -39,6 +40,7 @@ def lose_leader_before_it_replies(site: Site, *requests: str) -> list:
     [("BLPOP jobs 0", [b"jobs", JOB]), ("RPOP jobs", JOB), ("LMPOP 1 jobs LEFT", [b"jobs", [JOB]])],
     ids=["BLPOP", "RPOP", "LMPOP"],
 )
+@RELAYED
 def test_large_job_survives_the_leader(site, request_, reply):
     push(site, JOB)
     (worker,) = lose_leader_before_it_replies(site, request_)
@@ -46,6 +48,7 @@ def test_large_job_survives_the_leader(site, request_, reply):
     assert held(site) == [0, 0]
 
 
+@RELAYED
 def test_jobs_that_together_exceed_the_memory_of_the_sessions_survive(site, monkeypatch):
     monkeypatch.setattr(sessions, "KEPT_BYTES", 1 << 20)
     job = JOB[: 600 << 10]
@@ -54,6 +57,7 @@ def test_jobs_that_together_exceed_the_memory_of_the_sessions_survive(site, monk
     assert [worker.take() for worker in workers] == [[[b"jobs", job]]] * 3
 
 
+@RELAYED
 def test_delivered_job_is_freed_on_all_nodes(site):
     push(site, JOB, JOB)
     for request in "BLPOP jobs 0", "LPOP jobs":
@@ -62,18 +66,21 @@ def test_delivered_job_is_freed_on_all_nodes(site):
         assert held(site) == [0, 0, 0]
 
 
-def test_large_job_returns_if_its_worker_dies_while_it_reads(site):
-    push(site, JOB)
+@pytest.mark.parametrize("kilobytes", [300, 2_100, 3_100, 4_200])
+@RELAYED
+def test_large_job_returns_if_its_worker_dies_while_it_reads(site, kilobytes):
+    job = b"j" * (kilobytes << 10)
+    push(site, job)
     worker = site.worker()
     worker.end.pause_reading()
     worker.send("BLPOP jobs 0")
     assert held(site) == [1, 1, 1]
     worker.reset()
-    assert site.jobs() == [JOB]
+    assert site.jobs() == [job]
     assert held(site) == [0, 0, 0]
 
 
-def test_reply_outlasts_the_first_entries_after_a_long_outage(site):
+def test_reply_outlasts_the_first_entries_after_a_long_outage():
     large = LargeReplies()
     large.hold((b"session", 0), 1, {0: (JOB, 2)}, 1_000)
     assert large.trim(999) == 1_000

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
@@ -211,6 +212,21 @@ def test_worker_that_reads_its_job_and_resets_keeps_it(ways, way):
         assert read_reply(worker) == REPLY
         reset(worker)
     assert ways.returned_later() == []
+
+
+@pytest.mark.parametrize(
+    ("way", "megabytes"),
+    # The TLS layer closes the socket before it reports a reset, so nobody can ask what the socket still held.
+    [*product(["proxy", "follower", "leader", "unix"], [1, 8]), ("tls", 8)],
+)
+def test_large_job_returns_if_its_worker_dies_before_the_end_has_left(ways, way, megabytes):
+    ways.call("LSET", "jobs", "0", "j" * (megabytes << 20))
+    with ways.connect[way]() as worker:
+        worker.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 << 10)
+        worker.sendall(b"BLPOP jobs 0\r\n")
+        assert worker.recv(100)
+        time.sleep(0.5)
+    wait_for(lambda: ways.call("LLEN", "jobs") == 1, "the job is back", 20)
 
 
 @contextlib.contextmanager

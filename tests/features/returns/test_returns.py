@@ -3,16 +3,22 @@
 import pytest
 
 from ironkv.request_rules.pop_delivery import RESET_WITHIN_S
+from ironkv.state.tables import sessions
 from ironkv.state.tables.sessions import KEPT_MS
 from ironkv.system.peer_processes import PeerProcesses
 from tests.features.returns.workers import Site
 
+pytestmark = pytest.mark.extended
+
 JOBS = [b"a", b"b", b"c"]
+ONE_WAY = pytest.mark.parametrize("site", ["proxy"], indirect=True)
+"""For the cases that the leader decides, whoever asks for the return."""
 
 
-@pytest.fixture(autouse=True)
-def backlog(site):
+@pytest.fixture
+def site(site):
     assert site.ask("RPUSH jobs a b c", "ZADD due 1.5 a inf b -0.1 c") == [3, 3]
+    return site
 
 
 def logged_pops(site: Site) -> int:
@@ -35,6 +41,7 @@ def logged_pops(site: Site) -> int:
     ],
 )
 @pytest.mark.parametrize("proto", [2, 3])
+@ONE_WAY
 def test_elements_return_to_their_places(site, request_, proto):
     before = site.ask("ZRANGE due 0 -1 WITHSCORES")
     worker = site.worker(f"HELLO {proto}")
@@ -67,11 +74,8 @@ def test_close_that_is_not_read_yet_counts(site):
 
 
 def test_killed_client_returns_its_job(site):
-    if site.way == "proxy":
-        kill = lambda: worker.theirs.protocol.evict()  # noqa: E731
-    else:
-        kill = lambda: worker.theirs.protocol.kill()  # noqa: E731
     worker = site.worker()
+    kill = worker.theirs.protocol.evict if site.way == "proxy" else worker.theirs.protocol.kill
     with site.commits_held():
         worker.send("BLPOP jobs 0")
         kill()
@@ -79,6 +83,7 @@ def test_killed_client_returns_its_job(site):
     assert logged_pops(site) == 1
 
 
+@ONE_WAY
 def test_emptied_key_gets_its_ttl_back(site):
     (deadline,) = site.ask("EXPIRE jobs 100", "PEXPIRETIME jobs")[1:]
     site.pop_in_flight("BLPOP jobs 0", "LPOP jobs 2")
@@ -86,6 +91,7 @@ def test_emptied_key_gets_its_ttl_back(site):
     assert site.ask("PEXPIRETIME jobs") == [deadline]
 
 
+@ONE_WAY
 def test_key_that_was_filled_again_keeps_its_own_ttl(site):
     site.ask("EXPIRE jobs 100")
     site.pop_in_flight("BLMPOP 0 1 jobs LEFT COUNT 3", "RPUSH jobs d")
@@ -93,6 +99,7 @@ def test_key_that_was_filled_again_keeps_its_own_ttl(site):
     assert site.ask("TTL jobs") == [-1]
 
 
+@ONE_WAY
 def test_member_that_was_added_again_keeps_its_new_score(site):
     site.pop_in_flight("BZMPOP 0 1 due MIN COUNT 2", "ZADD due 7 a")
     site.cluster.advance(500)
@@ -121,6 +128,7 @@ def test_no_limit_and_no_permission_stops_a_return(site, obstacle):
         ["DEL jobs"],
         ["UNLINK other jobs"],
         ["EVAL redis.call('DEL','other','jobs') 0"],
+        ["DELEX jobs"],
         ["FLUSHDB"],
         ["SWAPDB 0 1"],
         ["SET jobs x", "GETDEL jobs"],
@@ -133,6 +141,7 @@ def test_no_limit_and_no_permission_stops_a_return(site, obstacle):
     ids=" ".join,
 )
 @pytest.mark.parametrize("count", [1, 3], ids=["left", "emptied"])
+@ONE_WAY
 def test_nothing_returns_to_a_key_that_was_deleted_or_replaced(site, change, count):
     worker = site.worker()
     with site.commits_held():
@@ -147,6 +156,7 @@ def test_nothing_returns_to_a_key_that_was_deleted_or_replaced(site, change, cou
 
 @pytest.mark.parametrize("count", [1, 3], ids=["left", "emptied"])
 @pytest.mark.parametrize("wait_ms", [150, 3_000], ids=["in memory", "purged"])
+@ONE_WAY
 def test_nothing_returns_to_a_key_that_has_expired(site, count, wait_ms):
     worker = site.worker()
     site.ask("PEXPIRE jobs 100")
@@ -261,8 +271,9 @@ def test_return_happens_once_although_its_answer_is_lost(site):
     assert [*cluster.leader().keyspace.tables.popped_keys.returned] == [1]
 
 
-@pytest.mark.parametrize("outage_ms", [5_000, pytest.param(KEPT_MS + 10_000, marks=pytest.mark.extended)])
-def test_job_returns_after_an_outage(site, outage_ms):
+@pytest.mark.parametrize("kept_ms", [KEPT_MS, 2_000], ids=["reply is kept", "reply has expired"])
+def test_job_returns_after_an_outage(site, monkeypatch, kept_ms):
+    monkeypatch.setattr(sessions, "KEPT_MS", kept_ms)
     cluster = site.cluster
     worker = site.worker()
     with site.commits_held():
@@ -271,11 +282,31 @@ def test_job_returns_after_an_outage(site, outage_ms):
             cluster.isolate(name)
     cluster.advance(1_000)
     worker.close()
-    cluster.advance(outage_ms)
+    cluster.advance(4_000)
     assert worker.theirs.protocol.closing
     cluster.heal(lose=True)
     cluster.advance(3_000)
     assert site.jobs() == JOBS
+    assert logged_pops(site) == 1
+
+
+@pytest.mark.parametrize("leaves", [True, False])
+def test_job_returns_after_the_former_leader_has_replied_unknown(make_cluster, leaves):
+    site = Site(make_cluster(on_follower_write="readonly").boot(), "leader")
+    cluster = site.cluster
+    site.ask("RPUSH jobs a")
+    worker = site.worker()
+    with site.commits_held():
+        worker.send("GET other", "BLPOP jobs 0")
+        for name in cluster.names:
+            cluster.isolate(name)
+    if leaves:
+        worker.close()
+    cluster.advance(12_000)
+    assert leaves or worker.take()[-1].startswith("-UNKNOWN")
+    cluster.heal(lose=True)
+    cluster.advance(3_000)
+    assert site.jobs() == [b"a"]
     assert logged_pops(site) == 1
 
 

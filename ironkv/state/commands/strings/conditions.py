@@ -78,7 +78,7 @@ def _may_delete(db: Database, args: Args) -> bool:
     option, operand = parse_delex(args)
     value = db.find(args[1])
     if value is None or not option:
-        return value is not None
+        return value is not None or (not option and db.has_pops(args[1]))
     if type(value) is not bytes:
         raise CommandError("ERR Key should be of string type if conditions are specified")
     return is_satisfied(option, operand, value)
