@@ -20,10 +20,10 @@ const marked = (text, since) => text.replace("{since}", since ? moment(since) : 
   .map((part, index) => (index % 2 ? make("code", {}, part) : part));
 
 // The name of a queue is the user's text, in which a backtick means nothing.
-function words({ text, since, shard, queue }) {
+function words({ text, since, shard, queue, subject }) {
   const [before, ...rest] = queue ? text.split(`queue ${queue}`) : [text];
   const row = queue && queueTitled(queue, shard);
-  const name = ["queue ", row ? make("a", { href: jobsAddress(row), title: "Show its jobs" }, queue) : queue];
+  const name = ["queue ", row ? make("a", { href: jobsAddress(row, subject === "failing jobs" ? "failed" : "waiting"), title: "Show its jobs" }, queue) : queue];
   return make("span", {}, shard ? `${shard}: ` : null, marked(before, since), rest.map((part, index) => [index ? `queue ${queue}` : name, marked(part, since)]));
 }
 
