@@ -57,7 +57,7 @@ def open_env(
             environment = lmdb.open(
                 bytes(directory), map_size=map_size, max_dbs=len(tables), subdir=True, max_spare_txns=4,
                 max_readers=126, readonly=readonly, lock=not readonly, create=False,
-                lib_version=LIB_VERSION if is_empty else None,
+                lib_version=LIB_VERSION if is_empty else None,  # type: ignore[arg-type]  # as documented
             )  # fmt: skip
         except lmdb.Error as error:
             reason = str(error).removeprefix(f"{directory}: ")  # the operator does not know that directory

@@ -114,7 +114,7 @@ PLANTS = (
         "        environment.sync(True)\n    sync_directory(temporary)",
         "    sync_directory(temporary)",
         power_cut("lmdb-commit"),
-        also=(("storage/lmdb_env.py", "lock=False) as", "lock=False, sync=False) as"),),
+        also=(("storage/lmdb_env.py", "lock=False, lib_version", "lock=False, sync=False, lib_version"),),
     ),
     Plant(
         "power cut: the name of a new LMDB file is not synced",
