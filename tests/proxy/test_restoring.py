@@ -17,9 +17,7 @@ pytestmark = pytest.mark.extended
 
 
 def configure(cluster: Cluster, setting: str) -> None:
-    """Change a setting of the followers, one of which will be the next leader."""
-    for node in cluster.followers():
-        assert node.client().ask(f"CONFIG SET {setting}") == [b"OK"]
+    assert cluster.leader().client().ask(f"CONFIG SET {setting}") == [b"OK"]
 
 
 def soon(app: Application, cluster: Cluster, *commands: str) -> list[Any]:
@@ -536,8 +534,7 @@ def test_a_limited_change_of_subscriptions_is_tried_again(
     publisher = cluster.leader().client()
     publisher.connection.address = "192.0.2.1:1"
     app.ask("SUBSCRIBE a")
-    for node in cluster.nodes.values():
-        node.client().ask("CONFIG SET limits.rate_limit_address_commands 1")
+    configure(cluster, "limits.rate_limit_address_commands 1")
     assert soon(app, cluster, "SUBSCRIBE b c") == [[b"subscribe", b"b", 2], [b"subscribe", b"c", 3]]
     assert publisher.ask("PUBLISH c x") == [1]
     assert app.take() == [[b"message", b"c", b"x"]]

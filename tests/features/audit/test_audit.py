@@ -76,11 +76,13 @@ def test_commands_in_a_pipeline_are_recorded_without_values(node: VirtualNode) -
 def test_transactions_are_recorded_when_they_run(node: VirtualNode) -> None:
     client = node.client()
     ask(client, "MULTI", "FLUSHALL", "DISCARD", "SET a 1")
-    ask(client, "MULTI", "SET a x", "INCR a", "FLUSHALL", "SWAPDB 0 99", "CONFIG SET timeout 9", "EXEC")
+    ask(
+        client, "MULTI", "SET a x", "INCR a", "FLUSHALL", "SWAPDB 0 99", "CONFIG SET acllog-max-len 9", "EXEC"
+    )
     ask(client, "WATCH a", "SET a 2", "MULTI", "FLUSHALL", "EXEC")
     assert told(node) == [
         "default FLUSHALL OK transaction", "default SWAPDB ERR transaction",
-        "default CONFIG SET timeout OK transaction", "default FLUSHALL EXECABORT transaction",
+        "default CONFIG SET acllog-max-len OK transaction", "default FLUSHALL EXECABORT transaction",
     ]  # fmt: skip
 
 

@@ -169,7 +169,7 @@ def test_the_default_is_4_mb(leader: VirtualNode) -> None:
 
 def test_a_follower_applies_what_its_own_setting_would_refuse(cluster: Cluster) -> None:
     for follower in cluster.followers():
-        assert follower.client().ask(f"CONFIG SET limits.max_json_document_bytes {LIMIT}") == [b"OK"]
+        follower.server.live_settings.change({"limits.max_json_document_bytes": LIMIT})
     assert cluster.leader().client().ask(f"JSON.SET k $ {document(3 * LIMIT)}") == [b"OK"]
     cluster.advance(200)
     assert len({digest_of_keyspace(node.keyspace) for node in cluster.nodes.values()}) == 1
@@ -179,8 +179,9 @@ def test_a_larger_document_survives_a_replay_and_a_snapshot(make_cluster: Maker)
     large = document(WriteLimits().json_document_bytes + 1).encode()
     cluster = make_cluster(1).boot()
     client = cluster.elect().client()
-    client.ask("CONFIG SET limits.max_json_document_bytes 8mb")  # only until the restart
+    client.ask("CONFIG SET limits.max_json_document_bytes 8mb")
     assert client.call(b"JSON.SET", b"k", b"$", large) == b"OK"
+    client.ask("CONFIG SET limits.max_json_document_bytes 4mb")
     cluster.crash(*cluster.names)
     leader = cluster.boot().elect()
     assert "at most 4194304 bytes" in leader.client().call(b"JSON.SET", b"new", b"$", large)
