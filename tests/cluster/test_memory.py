@@ -166,8 +166,12 @@ def test_follower_applies_writes_beyond_its_own_maxmemory() -> None:
     """Only the leader refuses writes. A forwarding follower passes everything on, including transactions."""
     with Cluster(3, settings={"server": {"on_follower_write": "forward"}}) as cluster:
         follower = cluster.followers()[0]
+        cluster.write("SET", "a", "0")
+        follower.stop()
+        follower.environment = {**follower.environment, "IRONKV_NODE_OVERRIDE": "maxmemory 1"}
+        cluster.start()
         with follower.connect() as client:
-            client.call("CONFIG", "SET", "maxmemory", "1")
+            assert client.call("CONFIG", "GET", "maxmemory")[1] == b"1"
             assert client.call("SET", "a", "1") == "OK"
             assert client.pipeline([["MULTI"], ["SET", "a", "2"], ["EXEC"]]) == ["OK", "QUEUED", ["OK"]]
             assert "writes_refused:no" in str(client.call("INFO", "persistence"))
