@@ -73,6 +73,15 @@ def test_set_reaches_all_shards(tmp_path: Path) -> None:
         assert [value_at(node, "timeout") for node in shards.nodes] == ["8"] * 2
 
 
+def test_acl_save_through_the_proxy_reaches_all_shards(tmp_path: Path) -> None:
+    file = tmp_path / "users.acl"
+    file.write_text("user app on >p\nuser bob on >p\n")
+    with ShardedCluster(2, 1, parent=tmp_path, settings={"server": {"aclfile": str(file)}}) as shards:
+        with Client("127.0.0.1", shards.proxy().port, 30) as client:
+            assert client.pipeline([["ACL", "DELUSER", "bob"], ["ACL", "SAVE"]]) == [1, "OK"]
+        assert [line.split()[1] for line in file.read_text().splitlines()] == ["app", "default"]
+
+
 def test_copy_for_staging(tmp_path: Path) -> None:
     file = tmp_path / "backup"
     users = {"server": {"users": "admin on >production ~* &* +@all"}}

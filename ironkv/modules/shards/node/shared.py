@@ -351,8 +351,8 @@ class FirstShardCommands:
     def _asks_for_same_password(self, request: SharedRequest) -> bool:
         """Return whether the forwarding node requires a password for `default` that is also valid here.
 
-        Identical ACL users do not guarantee this, because `server.requirepass` is a local setting of each
-        node. Without this check, one node without a password would let anybody change the users of all
+        Identical ACL users do not guarantee this, because `server.requirepass` is a setting of each
+        shard. Without this check, one shard without a password would let anybody change the users of all
         shards. One password in common is enough, so that passwords can be rotated node by node. The check
         passes if the request is from another user, or if this node requires no password.
         """
