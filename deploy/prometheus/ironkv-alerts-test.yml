@@ -77,13 +77,21 @@ tests:
               summary: app1:7379 has used more than 70 % of a CPU core for five minutes
               description: *cpu_remedy
 
-  - name: a stuck queue and a growing backlog each fire their own alert, and not also the general warning
+  - name: a stuck queue, a growing backlog and failing jobs each fire their own alert, and not also the general warning
     interval: 10s
     input_series:
       - {series: 'ironkv_findings{job="ironkv", instance="a", level="warning", subject="stuck queue"}', values: "2x40"}
       - {series: 'ironkv_findings{job="ironkv", instance="b", level="warning", subject="stuck queue"}', values: "2x40"}
       - {series: 'ironkv_findings{job="ironkv", instance="a", level="warning", subject="filling queue", shard="s2"}', values: "1x40"}
+      - {series: 'ironkv_findings{job="ironkv", instance="a", level="warning", subject="failing jobs"}', values: "1x40"}
     alert_rule_test:
+      - eval_time: 2m
+        alertname: IronKVQueueFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ironkv}
+            exp_annotations:
+              summary: The jobs of a queue fail much faster than before
+              description: "Run `ironkv doctor` to see which queue it is. Look for the cause in the workers' logs, or in the last deploy."
       - {eval_time: 6m, alertname: IronKVClusterWarning, exp_alerts: []}
       - {eval_time: 2m, alertname: IronKVQueueFilling, exp_alerts: []}
       - eval_time: 2m

@@ -23,7 +23,7 @@ groups:
             No acknowledged write is lost, but a part of this node or proxy may have stopped. Restart it, and report the traceback in
             its log as a bug. Restart several nodes one at a time.
       - alert: IronKVClusterWarning
-        expr: max by (job, subject, shard, node) (ironkv_findings{level="warning", subject!~"cpu|stuck queue|filling queue"}) > 0
+        expr: max by (job, subject, shard, node) (ironkv_findings{level="warning", subject!~"cpu|stuck queue|filling queue|failing jobs"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -40,7 +40,7 @@ groups:
             A node or a proxy serves all clients on one core, so latency rises steeply near 100 %. For a node, find the
             expensive commands with INFO commandstats, send commands in pipelines, or use a faster CPU or more shards.
             For a proxy, start more proxies and spread the clients over them.
-      # These two are problems of the application. They need no login, and name no queue.
+      # These three are problems of the application. They need no login, and name no queue.
       - alert: IronKVQueueStuck
         expr: max by (job, shard) (ironkv_findings{level="warning", subject="stuck queue"}) > 0
         for: 1m
@@ -55,6 +55,13 @@ groups:
         annotations:
           summary: "The backlog is so large that new jobs are refused, or will be within four hours"
           description: "Run `ironkv doctor` to see which queue it is. Start or add workers, which can drain even a full node. Otherwise queue fewer jobs, or raise maxmemory."
+      - alert: IronKVQueueFailing
+        expr: max by (job, shard) (ironkv_findings{level="warning", subject="failing jobs"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The jobs of a queue fail much faster than before"
+          description: "Run `ironkv doctor` to see which queue it is. Look for the cause in the workers' logs, or in the last deploy."
       # 26 hours suit a daily backup. The rule is silent if no backup was ever taken. It is also silent for a cluster with
       # an archive, whose irregular snapshots count as backups, and whose failures fire IronKVClusterError.
       # With shards, the oldest shard counts: a backup that fails on one shard has usually read all the other shards.

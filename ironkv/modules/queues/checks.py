@@ -1,6 +1,6 @@
-"""Health checks of queues: warn if a queue is stuck, or if the backlogs leave no space for new jobs.
+"""Health checks of queues: warn if one is stuck, if its jobs fail, or if there is no space for new jobs.
 
-Both are problems of the application. So they are warnings, which fail no probe and stop no rolling restart.
+These are problems of the application. So they are warnings, which fail no probe and stop no rolling restart.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -20,16 +20,18 @@ from ironkv.system.units import size
 
 STUCK: Final = "stuck queue"
 FILLING: Final = "filling queue"
-"""Subjects of the findings. The alert rules IronKVQueueStuck and IronKVQueueFilling select them."""
+FAILING: Final = "failing jobs"
+"""Subjects of the findings. The alert rules IronKVQueueStuck, …Filling and …Failing select them."""
 FULL_WITHIN_S: Final = 4 * 3600
-SHOWS_BUSY_WORKERS: Final = ("RQ", "BullMQ", "Dramatiq", "Sidekiq")
+SHOWS_BUSY_WORKERS: Final = ("RQ", "BullMQ", "Dramatiq", "Sidekiq", "arq", "SAQ")
+_FIND_THE_CAUSE: Final = "Look for the cause in the workers' logs, or in the last deploy"
 
 
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     leader = leader_of(nodes)
     if leader is None or "queues_count" not in leader.info:
         return
-    problems = [*_stuck(leader), *_filling(leader)]
+    problems = [*_stuck(leader), *_filling(leader), *_failing(leader)]
     yield from problems or [fine("job queues", f"{_totals(leader.info)}, and none is stuck")]
 
 
@@ -48,9 +50,15 @@ def _stuck(leader: NodeStatus) -> Iterator[Finding]:
 def advice_for(queue: JobQueue) -> str:
     """Return what to do about a queue, for its finding and its row in the console; empty if all is well."""
     if queue.state != "stuck":
-        return ""
+        return _FIND_THE_CAUSE if queue.recent_failures else ""
     unless = "" if queue.kind in SHOWS_BUSY_WORKERS else ", unless all of them are busy with long jobs"
     return f"Start or restart its workers{unless}"
+
+
+def _failing(leader: NodeStatus) -> Iterator[Finding]:
+    for title, failures in msgspec.json.decode(leader.info.get("queues_failing", "[]")):
+        text = f"{failures:,} jobs of the queue {title} have failed in five minutes, far more than before"
+        yield warning(FAILING, f"{text}. {_FIND_THE_CAUSE}")._replace(queue=title)
 
 
 def _filling(leader: NodeStatus) -> Iterator[Finding]:

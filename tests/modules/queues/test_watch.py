@@ -33,7 +33,11 @@ def test_a_queue_without_workers_is_stuck_after_five_minutes_until_a_job_is_take
     ((subject, text),) = warnings(node)
     assert subject == "stuck queue"
     assert text.startswith("the queue celery has 5 jobs, and no worker has taken one for 5 min.")
-    client.ask("RPOP celery", "LPUSH celery another")
+    client.ask("LREM celery 1 job0")  # as the console does
+    single.advance(6 * SECOND)
+    assert warnings(node)
+    client.ask("RPOP celery", "LPUSH celery another", "ZADD unacked_index 1 tag")
+    client.call(b"HSET", b"unacked", b"tag", b'[{"body": ""}, "", "celery"]')
     single.advance(6 * SECOND)
     assert not warnings(node)
 

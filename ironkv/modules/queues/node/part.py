@@ -54,6 +54,8 @@ class QueueReports(Feature):
         if sampled.fastest:
             yield "queues_fastest", sampled.fastest
         yield from self._shortage(sampled)
+        if sampled.failing:
+            yield "queues_failing", msgspec.json.encode(sampled.failing).decode()
         for number, each in enumerate(sampled.queues[: min(sampled.stuck, FINDINGS_MAX)]):
             yield f"queues_stuck{number}", msgspec.json.encode(each.row).decode()
 

@@ -13,7 +13,6 @@ from typing import Final
 from ironkv.features.blocking.blocking import Blocking
 from ironkv.features.blocking.waiter import Waiter
 from ironkv.features.blocking.waiter_queue import Interest
-from ironkv.modules.queues.state.libraries.common import ONE_OFF
 from ironkv.modules.queues.state.search import NAME_MAX, queues_of
 from ironkv.modules.queues.state.view import Place
 
@@ -26,8 +25,10 @@ ALIKE_MAX: Final = 16
 CROWDS_MAX: Final = 1_000
 KEYS_MAX: Final = 20_000
 """Maximum keys with blocked clients that one round examines."""
+_ONE_OFF: Final = re.compile(rb"[0-9a-f]{8}-[0-9a-f]{4}-|[0-9a-f]{16}|pidbox|celeryev", re.IGNORECASE)
+"""Matches the names of lists for one reply or one process."""
 _NO_QUEUE: Final = re.compile(
-    rb"\x06\x16|\d{6}|(?<![a-z])(?:lock|mutex|semaphore|tokens|pool|reply|signal)(?![a-z])", re.IGNORECASE
+    rb"\d{6}|(?<![a-z])(?:lock|mutex|semaphore|tokens|pool|reply|signal)(?![a-z])", re.IGNORECASE
 )
 _NUMBER: Final = re.compile(rb"[0-9a-f]*[0-9][0-9a-f]*", re.IGNORECASE)
 
@@ -73,7 +74,7 @@ class WaitedKeys:
                 yield from queues_of(database, key)
             elif key.endswith(b":marker"):  # BullMQ's workers wait there, and not for the list of jobs
                 yield from queues_of(database, key.removesuffix(b"marker") + b"meta")
-            elif not (ONE_OFF.search(key) or _NO_QUEUE.search(key)):
+            elif not (_ONE_OFF.search(key) or _NO_QUEUE.search(key)):
                 kind = "list" if waiter.type_name == b"list" else "sorted set"
                 waited.append(Place(kind, index, key, detail=_end_of(waiter)))
         alike: Counter[bytes] = Counter()

@@ -41,6 +41,7 @@ WAITED_UNUSED_MS: Final = 86_400_000
 """Time after which an empty queue without a library is dropped. Only a live worker reveals it again."""
 KIND_MAX: Final = {"stream": 1_000, "list": 200, "sorted set": 200}
 """Maximum queues of the kinds without a library, so that these cannot crowd out the libraries' queues."""
+FAILING_MAX: Final = 5
 _WAITED_KINDS: Final = ("list", "sorted set")
 
 
@@ -63,6 +64,8 @@ class SampledQueues(msgspec.Struct):
     longest: str = ""
     longest_bytes: int = 0
     """Title and memory of the queue that has most of these."""
+    failing: list[tuple[str, int]] = []
+    """Title and `recent_failures` of some queues whose jobs fail much faster than before."""
 
 
 _unpack_sampled: Final = unpacker_of(SampledQueues)
@@ -178,21 +181,23 @@ class QueueWatch(Feature):
         known = {each.place: each for each in self._sampled.queues}
         result = SampledQueues(0, is_complete, [])
         views: dict[int, View] = {}
-        taken: set[tuple[int, bytes]] = set()
-        """Keys of the queues so far. The libraries come first, so that their lists do not appear twice."""
+        places = {**known, **found}
+        waited = [each for each in places if each.kind in _WAITED_KINDS]
         counts: Counter[str] = Counter()
         fastest = 0
-        for place in self._in_order({**known, **found}):
+        for place in self._in_order(places):
             yield
-            is_waited = place.kind in _WAITED_KINDS
-            is_left_out = is_waited and ((place.db, place.name) in taken or self._waited.is_in_crowd(place))
-            if is_left_out or counts[place.kind] >= KIND_MAX.get(place.kind, QUEUES_MAX):
-                continue
             if place.db not in views:
                 views[place.db] = View(
                     self.keyspace.database(place.db), 0, self._waited.count, self._channels
                 )
+                # The libraries come first, so that no key which their samples read appears a second time.
+                views[place.db].unclaimed = {each.name for each in waited if each.db == place.db}
             view = views[place.db]
+            is_waited = place.kind in _WAITED_KINDS
+            is_left_out = is_waited and (place.name not in view.unclaimed or self._waited.is_in_crowd(place))
+            if is_left_out or counts[place.kind] >= KIND_MAX.get(place.kind, QUEUES_MAX):
+                continue
             view.now_ms = self.group.leader_time_ms()
             before = known.get(place)
             if (queue := track(view, place, before)) is None:
@@ -203,11 +208,11 @@ class QueueWatch(Feature):
             if view.now_ms - queue.used_ms > (WAITED_UNUSED_MS if is_waited else UNUSED_MS):
                 continue
             counts[place.kind] += 1
-            taken.add((place.db, row.key))
-            taken.add((place.db, place.prefix + place.name))
             result.queues.append(queue)
             result.waiting += row.waiting or 0
             result.stuck += row.state == "stuck"
+            if row.recent_failures and len(result.failing) < FAILING_MAX:
+                result.failing.append((row.title, row.recent_failures))
             backlog = backlog_of(view, place)
             result.backlog_bytes += backlog
             if backlog > result.longest_bytes:

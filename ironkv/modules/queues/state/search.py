@@ -32,7 +32,7 @@ CATCH_UP_KEYS: Final = 50_000
 """Keys that no complete search has seen, above which the search is behind."""
 NAME_MAX: Final = 512
 """Maximum bytes in the name of a queue or its key."""
-_MARKERS: Final = dict.fromkeys(each.marker for each in LIBRARIES.values() if each.marker)
+_MARKERS: Final = dict.fromkeys(marker for each in LIBRARIES.values() for marker in each.markers)
 
 
 class QueueSearch:
@@ -130,7 +130,10 @@ def queues_of(database: Database, key: bytes) -> Iterator[Place | None]:
     if len(key) > NAME_MAX:
         return
     view = View(database, 0, None)
-    finders = [each.find for each in LIBRARIES.values() if each.find and each.marker in key + b"\n"]
+    line = key + b"\n"
+    finders = [
+        each.find for each in LIBRARIES.values() if each.find and any(map(line.__contains__, each.markers))
+    ]
     for find in (find_groups, *finders):
         with suppress(OnOtherShard):
             for place in find(view, key):

@@ -22,8 +22,10 @@ class JobQueue(Struct, gc=False):
     """Key that holds the next job. It may be missing while the queue is empty."""
     next_end: End
     waiting: int | None
+    """Includes the jobs that a dead worker has taken, and those behind a rate limit."""
     running: int | None = None
     delayed: int | None = None
+    """Jobs that wait for their time or for other jobs."""
     failed: int | None = None
     workers: int | None = None
     idle: int | None = None
@@ -36,6 +38,8 @@ class JobQueue(Struct, gc=False):
     unmoved_is_minimum: bool = False
     """Whether jobs were already waiting at the first sample, as after a restart of all nodes."""
     state: State = "ok"
+    recent_failures: int = 0
+    """Jobs that have failed in the last five minutes, if that is much more than before; otherwise 0."""
 
     @property
     def title(self) -> str:

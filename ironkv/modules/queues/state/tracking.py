@@ -19,6 +19,11 @@ POINT_MS: Final = 60_000
 GROWTH_POINTS: Final = 5
 """Minutes in each of the two periods in which a backlog must have grown. One burst of jobs is no trend."""
 PERIOD_MS: Final = GROWTH_POINTS * POINT_MS
+REMOVALS_MAX: Final = 10
+"""Jobs that may leave a stuck queue one by one, with no sign of a worker, before that counts as movement."""
+SURGE_MIN: Final = 20
+SURGE_FACTOR: Final = 5
+"""Failures in five minutes, and their ratio to the earlier ones, from which these are reported."""
 
 
 class TrackedQueue(Struct, array_like=True, gc=False):
@@ -39,6 +44,10 @@ class TrackedQueue(Struct, array_like=True, gc=False):
     """Sum and number of the sampled sizes of new jobs in each of the last three periods, oldest first."""
     used_ms: int = 0
     """Last time at which the queue was found, or had a job or a blocked worker."""
+    failures: list[int | None] = []
+    """Count of failures at the last sample of each minute, oldest first."""
+    removals: int = 0
+    """Changes of the next job while the queue was stuck, with no sign of a worker."""
 
     def growth_bytes_per_s(self) -> int:
         """Return the lower of the backlog's growth rates in the last two periods, or 0."""
@@ -82,11 +91,17 @@ def track(view: View, place: Place, before: TrackedQueue | None) -> TrackedQueue
         new.last_taken = sample.last_taken or before.last_taken
         new.history = extended(before.history, before.sampled_ms, now_ms, sample.waiting)
         new.sizes = _sizes(before, now_ms, sample)
-        if _is_unmoved(before, sample):
+        is_unmoved = _is_unmoved(before, sample)
+        if is_unmoved or _is_removal(before, sample):
+            new.removals = before.removals + (not is_unmoved)
             new.moved_ms = min(before.moved_ms, now_ms)
             row.unmoved_is_minimum = before.row.unmoved_is_minimum
             if not (sample.is_paused or sample.is_busy):
                 new.attended_ms = min(before.attended_ms, now_ms)
+    if (failures := sample.failed if sample.failures is None else sample.failures) is not None:
+        earlier = before.failures if before else []
+        new.failures = extended(earlier, before.sampled_ms if before else now_ms, now_ms, failures)
+        row.recent_failures = _surge(new.failures)
     if sample.heads is not None and any(sample.heads):
         row.unmoved_s = (now_ms - new.moved_ms) // 1000
     else:
@@ -114,6 +129,32 @@ def _is_unmoved(before: TrackedQueue, sample: Sample) -> bool:
     if has_shrunk or sample.last_taken not in (0, before.last_taken):
         return False
     return all(old in (0, new) for old, new in zip(before.heads, sample.heads, strict=False))
+
+
+def _is_removal(before: TrackedQueue, sample: Sample) -> bool:
+    """Return whether the next job of a stuck queue is gone only because an operator has deleted it."""
+    if before.row.state != "stuck" or before.removals >= REMOVALS_MAX or not any(sample.heads or ()):
+        return False
+    if LIBRARIES[before.place.kind].claim is None:  # the workers of a plain queue leave no trace
+        return False
+    has_taken = sample.last_taken not in (0, before.last_taken)
+    return not (has_taken or sample.is_busy or sample.idle or sample.workers or sample.running)
+
+
+def _surge(failures: list[int | None]) -> int:
+    """Return the failures of the last five minutes if they are much more than before, or else 0."""
+    known = [(minute, count) for minute, count in enumerate(failures) if count is not None]
+    recent = earlier = 0
+    for (_, old), (minute, new) in pairwise(known):
+        # The count also falls, when failed jobs expire or are retried.
+        if minute >= len(failures) - GROWTH_POINTS:
+            recent += max(new - old, 0)
+        else:
+            earlier += max(new - old, 0)
+    earlier_minutes = len(failures) - GROWTH_POINTS - known[0][0] - 1
+    if earlier_minutes < 1 or recent < SURGE_MIN:
+        return 0
+    return recent if recent * earlier_minutes >= SURGE_FACTOR * earlier * GROWTH_POINTS else 0
 
 
 def extended(history: list[int | None], sampled_ms: int, now_ms: int, value: int | None) -> list[int | None]:

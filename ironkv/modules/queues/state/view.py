@@ -52,7 +52,9 @@ class Sample:
     idle: int | None = None
     is_paused: bool = False
     is_busy: bool = False
-    """Whether a live worker is occupied, and will come back to this queue."""
+    """Whether a live worker is occupied, and will come back to this queue. Also True if that is unknown."""
+    failures: int | None = None
+    """A count that rises with each failure, if `failed` does not."""
 
 
 class OnOtherShard(Exception):
@@ -75,6 +77,8 @@ class View:
         self.database = database
         self.now_ms = now_ms
         self._blocked_on = blocked_on
+        self.unclaimed: set[bytes] = set()
+        """Keys that may be queues of their own. A sample that reads one of them removes it."""
         self._shared: dict[tuple[object, bytes], Any] = {}
 
     def blocked(self, key: bytes, group: bytes | None = None) -> int | None:
@@ -91,6 +95,7 @@ class View:
     def stored(self, key: bytes, type_name: bytes | None = None) -> Any:
         """Return a value, which may be packed, or None. Raises OnOtherShard."""
         database = self.database
+        self.unclaimed.discard(key)
         slot = slot_of(key)
         if not database.owned[slot]:
             raise OnOtherShard

@@ -10,7 +10,10 @@ class Hang
   end
 end
 
-unless Sidekiq.server?
+if ARGV.include?("count")
+  require "sidekiq/api"
+  puts [Sidekiq::Queue.new("mailers"), Sidekiq::ScheduledSet.new, Sidekiq::RetrySet.new, Sidekiq::WorkSet.new].sum(&:size)
+elsif !Sidekiq.server?
   3.times { Hang.perform_async }
   Hang.perform_in(3600)
 end

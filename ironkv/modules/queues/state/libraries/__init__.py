@@ -2,9 +2,10 @@
 
 To add a library, write a file with these functions, and add a line to `LIBRARIES`:
 
-    find     gets a key that contains the library's `marker`, and yields the queues that this key reveals.
+    find     gets a key that contains one of the `markers`, and yields the queues that this key reveals.
              It may also yield None, where the search can pause
-    sample   returns the figures of one queue, or None if the queue no longer exists
+    sample   returns the figures of one queue, or None if the queue no longer exists. `waiting`, `running`
+             and `delayed` add up to the library's own count of unfinished jobs, unless one of them is None
     claim    gets a write while the node is nearly full, and says what it means, or returns None for one
              that is not the library's
     backlog  estimates the bytes of a queue's waiting and delayed jobs
@@ -18,7 +19,17 @@ from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from ironkv.modules.queues.state.claims import Claim, Write
-from ironkv.modules.queues.state.libraries import arq, bullmq, celery, dramatiq, plain, rq, saq, sidekiq
+from ironkv.modules.queues.state.libraries import (
+    arq,
+    bullmq,
+    celery,
+    dramatiq,
+    plain,
+    rq,
+    saq,
+    sidekiq,
+    taskiq,
+)
 from ironkv.modules.queues.state.view import Place, Sample, View
 
 
@@ -27,8 +38,8 @@ class QueueLibrary(NamedTuple):
 
     sample: Callable[[View, Place], Sample | None]
     find: Callable[[View, bytes], Iterator[Place | None]] | None = None
-    marker: bytes = b""
-    """Part of the names of the keys for `find`. A line break stands for the end of the name."""
+    markers: tuple[bytes, ...] = ()
+    """Parts of the names of the keys for `find`. A line break stands for the end of the name."""
     usual_prefix: bytes = b""
     """Prefix that is left out of a queue's name."""
     claim: Callable[[View, Write], Claim | None] | None = None
@@ -39,21 +50,26 @@ class QueueLibrary(NamedTuple):
 
 LIBRARIES: Final = {
     "Celery": QueueLibrary(
-        celery.sample, celery.find, celery.BINDING, b"", celery.claim, celery.backlog, "task_ignore_result"
+        celery.sample, celery.find, (celery.BINDING,), b"", celery.claim, celery.backlog, "task_ignore_result"
     ),
-    "RQ": QueueLibrary(rq.sample, rq.find, b"queues\n", b"rq:", rq.claim, rq.backlog, "result_ttl"),
+    "RQ": QueueLibrary(rq.sample, rq.find, (b"queues\n",), b"rq:", rq.claim, rq.backlog, "result_ttl"),
     "Dramatiq": QueueLibrary(
-        dramatiq.sample, dramatiq.find, b".msgs\n", b"dramatiq:", dramatiq.claim, dramatiq.backlog,
+        dramatiq.sample, dramatiq.find, (b".msgs\n",), b"dramatiq:", dramatiq.claim, dramatiq.backlog,
         "result_ttl",
     ),
     "BullMQ": QueueLibrary(
-        bullmq.sample, bullmq.find, b":meta\n", b"bull:", bullmq.claim, bullmq.backlog, "removeOnComplete"
+        bullmq.sample, bullmq.find, (b":meta\n",), b"bull:", bullmq.claim, bullmq.backlog, "removeOnComplete"
     ),
     "Sidekiq": QueueLibrary(
-        sidekiq.sample, sidekiq.find, b"queues\n", b"", sidekiq.claim, sidekiq.backlog, "dead_max_jobs"
+        sidekiq.sample, sidekiq.find, (b"queues\n",), b"", sidekiq.claim, sidekiq.backlog, "dead_max_jobs"
     ),
-    "arq": QueueLibrary(arq.sample, arq.find, b"arq:queue", b"", arq.claim, arq.backlog, "keep_result"),
-    "SAQ": QueueLibrary(saq.sample, saq.find, b":incomplete\n", saq.PREFIX, saq.claim, saq.backlog, "ttl"),
+    "arq": QueueLibrary(
+        arq.sample, arq.find, (b"arq:queue", b":health-check\n"), b"", arq.claim, arq.backlog, "keep_result"
+    ),
+    "SAQ": QueueLibrary(
+        saq.sample, saq.find, (b":incomplete\n", b":sweep\n"), saq.PREFIX, saq.claim, saq.backlog, "ttl"
+    ),
+    "Taskiq": QueueLibrary(taskiq.sample, taskiq.find, (taskiq.NAME + b"\n",)),
     "stream": QueueLibrary(plain.sample_stream),
     "list": QueueLibrary(plain.sample_collection),
     "sorted set": QueueLibrary(plain.sample_collection),

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from ironkv.modules.queues.state.claims import FINISH, WORK, Claim, Step, Write
-from ironkv.modules.queues.state.libraries.common import WORKERS_MAX, bytes_behind
+from ironkv.modules.queues.state.libraries.common import SIZES_MAX, WORKERS_MAX, bytes_behind
 from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
 from ironkv.resp.replies import NULL_ARRAY
 
@@ -18,8 +18,8 @@ _HEALTH: Final = b":health-check"
 
 def find(view: View, key: bytes) -> Iterator[Place]:
     queue = key.removesuffix(_HEALTH)
-    _, ids = view.next_jobs(queue, "min")
-    if ids and view.has(_JOB + ids[0]):
+    _, ids = view.next_jobs(queue, "max", SIZES_MAX)  # the oldest jobs may have expired
+    if any(view.has(_JOB + each) for each in ids):
         yield Place("arq", view.database.index, queue)
 
 
@@ -34,7 +34,7 @@ def sample(view: View, place: Place) -> Sample | None:
         "min",
         waiting=due - running,
         heads=(fingerprint(waiting),),
-        running=running,
+        running=running if running < WORKERS_MAX else None,
         delayed=len(jobs or ()) - due,
         is_busy=running > 0,  # the mark of a running job expires with the job's timeout
     )

@@ -41,7 +41,7 @@ def sample(view: View, place: Place) -> Sample | None:
         "right",
         waiting=0,
         heads=(),
-        delayed=len(delayed or ()) - due,
+        delayed=len(delayed or ()) - due + view.length(base + b"waiting-children", b"zset"),
         failed=view.length(base + b"failed", b"zset"),
         idle=view.blocked(base + b"marker"),
         is_paused=b"paused" in meta,
@@ -71,14 +71,19 @@ def sample(view: View, place: Place) -> Sample | None:
         sample.job_bytes = view.bytes_each(sample.key) + view.bytes_of(
             base + delayed.members(due - 1, due)[0]
         )
-    sample.waiting = waiting + due
-    sample.heads = (*heads, fingerprint(delayed.members(0, 1)) if due else 0)
     length, active = view.next_jobs(base + b"active", "left", WORKERS_MAX)
-    locked = sum(view.has(b"%b%b:lock" % (base, each)) for each in active)
-    sample.running = locked if length <= WORKERS_MAX else None
+    unlocked = [each for each in active if not view.has(b"%b%b:lock" % (base, each))]
+    # Of more jobs than were examined, all count as running unless none of those has a lock.
+    abandoned = length if len(unlocked) == len(active) else len(unlocked)
+    sample.running = length - abandoned
+    sample.waiting = waiting + due + abandoned
     sample.last_taken = fingerprint(active)
-    # Live workers keep setting `stalled-check`. They may be waiting for the end of a rate limit.
-    sample.is_busy = locked > 0 or (view.has(base + b"limiter") and view.has(base + b"stalled-check"))
+    # Live workers keep setting `stalled-check`, and then take back the jobs that have lost their locks.
+    is_left = abandoned and not view.has(base + b"stalled-check")
+    first_due = fingerprint(delayed.members(0, 1)) if due else 0
+    sample.heads = *heads, first_due, fingerprint(unlocked) if is_left else 0
+    # `limiter` expires at the end of a rate limit, for which the workers wait on purpose.
+    sample.is_busy = sample.running > 0 or view.has(base + b"limiter")
     return sample
 
 

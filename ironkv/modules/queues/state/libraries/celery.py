@@ -5,22 +5,39 @@ from collections.abc import Iterator
 from typing import Final
 
 from ironkv.modules.queues.state.claims import FINISH, PUSHES, UPKEEP, WORK, Claim, Step, Write
-from ironkv.modules.queues.state.libraries.common import ONE_OFF, WORKERS_MAX
+from ironkv.modules.queues.state.libraries.common import WORKERS_MAX
 from ironkv.modules.queues.state.view import EDGE_BYTES, Place, Sample, View, fingerprint
 from ironkv.resp.replies import NULL_ARRAY
 
 BINDING: Final = b"_kombu.binding."
 
 
-def find(view: View, key: bytes) -> Iterator[Place]:
+_find_direct_binding: Final = re.compile(rb"(.+?)(\W{1,4}?)\2\1", re.DOTALL).fullmatch
+"""Matches the usual binding with any separator: the queue's name, an empty pattern, and the name again."""
+_is_of_kombu: Final = re.compile(rb"\.pidbox$|^celeryev$").search
+"""Matches the exchanges for remote control, for its replies, and for events."""
+_has_id: Final = re.compile(rb"[0-9a-f]{8}-[0-9a-f]{4}-").search
+BINDING_MAX: Final = 1_024
+
+
+def find(view: View, key: bytes) -> Iterator[Place | None]:
     prefix, _, exchange = key.partition(BINDING)
-    if ONE_OFF.search(exchange):
+    if _is_of_kombu(exchange):
         return
     for binding in view.members(key):
-        separator = b"\x06\x16" if b"\x06\x16" in binding else b":"
-        parts = binding.split(separator)  # routing key, pattern and queue
-        if len(parts) == 3 and parts[2] and not ONE_OFF.search(parts[2]):
-            yield Place("Celery", view.database.index, parts[2], prefix, separator)
+        yield None
+        if len(binding) > BINDING_MAX:
+            continue
+        if b"\x06\x16" not in binding and (direct := _find_direct_binding(binding)):
+            name, separator = direct.groups()
+        else:
+            separator = b"\x06\x16" if b"\x06\x16" in binding else b":"
+            parts = binding.split(separator, 2)  # routing key, pattern and queue
+            name = parts[2] if len(parts) == 3 else b""
+        place = Place("Celery", view.database.index, name, prefix, separator)
+        # Each process that receives broadcasts leaves a binding with an id behind, whose list stays empty.
+        if name and (not _has_id(name) or any(map(view.has, lists_of(place)))):
+            yield place
 
 
 def _last_taken_by_celery(view: View, prefix: bytes) -> dict[bytes, int]:

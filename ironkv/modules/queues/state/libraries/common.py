@@ -1,10 +1,11 @@
 """Limits and parsers that the libraries share."""
 
 import re
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import datetime
-from typing import Final
+from typing import Final, NamedTuple
 
 from ironkv.modules.queues.state.table import End
 from ironkv.modules.queues.state.view import EDGE_BYTES, View
@@ -17,8 +18,8 @@ COLONS_MAX: Final = 8
 """Maximum colons in the prefix of an application's keys."""
 ALIVE_MS: Final = 60_000
 """Age of a worker's heartbeat up to which the worker counts as alive."""
-ONE_OFF: Final = re.compile(rb"[0-9a-f]{8}-[0-9a-f]{4}-|[0-9a-f]{16}|pidbox|celeryev", re.IGNORECASE)
-"""Matches the names of queues for one reply or one process."""
+MIXED_MAX: Final = 200
+"""Maximum jobs that are examined to find the queues of the jobs in keys that mix several queues."""
 
 
 def as_number(text: bytes | None) -> float | None:
@@ -57,3 +58,25 @@ def bytes_behind(view: View, key: bytes, end: End, job_prefix: bytes) -> int:
     # One huge job must not make a short queue look long, so it counts only once.
     largest = sizes.pop()
     return view.bytes_of(key) + largest + sum(sizes) * (length - 1) // max(len(sizes), 1)
+
+
+class Shares(NamedTuple):
+    """How the jobs of a sorted set that mixes several queues divide among them."""
+
+    jobs: Counter[bytes]
+    """By queue."""
+    is_exact: bool = True
+    """False if `jobs` is extrapolated from a sample that has several queues, or jobs that cannot be read."""
+
+
+def shares_of(view: View, key: bytes, queue_of: Callable[[bytes], bytes | None], maximum: int) -> Shares:
+    """Divide a sorted set among the queues, by up to `maximum` of its members, which are evenly spaced."""
+    members = view.structure(key, b"zset")
+    if not members:
+        return Shares(Counter())
+    length = len(members)
+    count = min(length, maximum)
+    ranks = (at * (length - 1) // max(count - 1, 1) for at in range(count))
+    seen = Counter(queue_of(members.members(rank, rank + 1)[0]) for rank in ranks)
+    jobs = Counter({queue: each * length // count for queue, each in seen.items() if queue is not None})
+    return Shares(jobs, None not in seen and (count == length or len(seen) == 1))

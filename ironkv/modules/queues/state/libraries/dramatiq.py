@@ -31,17 +31,16 @@ def _dramatiq_processes(view: View, prefix: bytes) -> tuple[list[bytes], list[by
     return [*beats.members(first, len(beats))], [*beats.members(oldest, first)]
 
 
-def _has_dramatiq_worker(view: View, prefix: bytes, queue: bytes) -> bool:
-    """Return whether a live process holds jobs of a queue."""
+def _held_by_live_workers(view: View, prefix: bytes, queue: bytes) -> int:
+    """Return the number of a queue's jobs that live processes hold."""
     recent, silent = view.shared(_dramatiq_processes, prefix)
 
-    def holds_jobs(process: bytes) -> bool:
-        return view.has(b"%b__acks__.%b.%b" % (prefix, process, queue))
+    def held_by(process: bytes) -> int:
+        return view.length(b"%b__acks__.%b.%b" % (prefix, process, queue), b"set")
 
     delayed = queue.removesuffix(b".DQ") + b".DQ"
-    return any(map(holds_jobs, recent)) or any(
-        holds_jobs(each) and _has_full_prefetch(view, prefix, each, delayed) for each in silent
-    )
+    live = [each for each in silent if held_by(each) and _has_full_prefetch(view, prefix, each, delayed)]
+    return sum(map(held_by, [*recent, *live]))
 
 
 def _has_full_prefetch(view: View, prefix: bytes, process: bytes, delayed: bytes) -> bool:
@@ -61,7 +60,7 @@ def _has_full_prefetch(view: View, prefix: bytes, process: bytes, delayed: bytes
 def _due_in_dramatiq(view: View, prefix: bytes, queue: bytes) -> list[bytes]:
     """Return those of the oldest delayed jobs that are due, unless a worker is there to fetch them."""
     _, ids = view.next_jobs(prefix + queue, "left", DELAYED_MAX)
-    if not ids or _has_dramatiq_worker(view, prefix, queue):
+    if not ids or _held_by_live_workers(view, prefix, queue):
         return []
     jobs = view.fields(prefix + queue + b".msgs")
     return [each for each in ids if 0 < (json_number(b"eta", jobs.get(each) or b"") or 0) < view.now_ms]
@@ -77,7 +76,7 @@ def sample(view: View, place: Place) -> Sample | None:
         key,
         "left",
         waiting=length + len(due),
-        heads=(fingerprint(ids), fingerprint(due)),
+        heads=(),
         delayed=max(view.length(key + b".DQ.msgs", b"hash") - len(due), 0),
         failed=view.length(key + b".XQ", b"zset"),
     )
@@ -86,8 +85,16 @@ def sample(view: View, place: Place) -> Sample | None:
     elif due:
         sample.key = key + b".DQ"
         sample.job_bytes = view.bytes_each(sample.key) + view.bytes_each(sample.key + b".msgs")
-    if sample.waiting:
-        sample.is_busy = _has_dramatiq_worker(view, place.prefix, place.name)
+    # A worker's prefetched jobs count as running, because the keys do not tell them apart.
+    taken = max(view.length(key + b".msgs", b"hash") - length, 0)
+    held = _held_by_live_workers(view, place.prefix, place.name) if taken or sample.waiting else 0
+    recent, _ = view.shared(_dramatiq_processes, place.prefix)
+    sample.is_busy = held > 0
+    sample.running = taken if len(recent) >= WORKERS_MAX else min(held, taken)
+    abandoned = taken - sample.running
+    sample.waiting = length + len(due) + abandoned
+    # A recent heartbeat may be that of an idle worker, which takes these jobs back at its next maintenance.
+    sample.heads = fingerprint(ids), fingerprint(due), int(abandoned > 0 and not recent)
     return sample
 
 

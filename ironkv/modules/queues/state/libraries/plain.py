@@ -4,7 +4,8 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from ironkv.modules.queues.state.table import End
+from ironkv.modules.queues.state.libraries.common import ALIVE_MS, WORKERS_MAX
+from ironkv.modules.queues.state.table import STUCK_S, End
 from ironkv.modules.queues.state.view import QUEUES_MAX, Place, Sample, View, fingerprint
 
 TOKENS_MAX: Final = 100
@@ -19,7 +20,7 @@ ENDS: Final[dict[bytes, End]] = {b"left": "left", b"right": "right", b"min": "mi
 def find_groups(view: View, key: bytes) -> Iterator[Place]:
     stream = view.stored(key, b"stream")
     for group in [*islice(stream.groups if stream is not None else (), QUEUES_MAX)]:
-        yield Place("stream", view.database.index, key, detail=group)
+        yield Place("Taskiq" if group == b"taskiq" else "stream", view.database.index, key, detail=group)
 
 
 def sample_stream(view: View, place: Place) -> Sample | None:
@@ -32,14 +33,22 @@ def sample_stream(view: View, place: Place) -> Sample | None:
     lag = (
         entries.count_after(group.last_id) if len(entries.blocks) <= STREAM_BLOCKS_MAX else stream.lag(group)
     )
+    idle = view.blocked(place.name, place.detail)
+    silent_ms = 0
+    if group.pending and not idle and len(group.consumers) <= WORKERS_MAX:
+        silent_ms = view.now_ms - max((each.seen_ms for each in group.consumers.values()), default=0)
+    # An acknowledgement does not renew `seen_ms`, but changes the oldest entry or the number of entries.
+    held = [b"%d %d" % (group.pending.ends()[0], len(group.pending))] if silent_ms >= ALIVE_MS else []
+    abandoned = len(group.pending) if silent_ms >= STUCK_S * 1000 else 0
+    unread = lag if has_news else 0
     return Sample(
         place.name,
         "stream",
-        waiting=lag if has_news else 0,
-        heads=(fingerprint([b"%d" % group.last_id]) if has_news else 0,),
+        waiting=None if unread is None else unread + abandoned,
+        heads=(fingerprint([b"%d" % group.last_id]) if has_news else 0, fingerprint(held)),
         job_bytes=view.bytes_each(place.name) // len(stream.groups) if len(stream.groups) < 100 else 0,
-        running=len(group.pending),
-        idle=view.blocked(place.name, place.detail),
+        running=len(group.pending) - abandoned,
+        idle=idle,
     )
 
 

@@ -1,16 +1,20 @@
 """RQ: a list of ids, a hash for each job and each worker, and sorted sets whose scores are expiry times."""
 
 import re
+from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
 from ironkv.modules.queues.state.claims import FINISH, SCRIPT, UPKEEP, WORK, Claim, Step, Write
 from ironkv.modules.queues.state.libraries.common import (
     ALIVE_MS,
+    MIXED_MAX,
     WORKERS_MAX,
+    Shares,
     bytes_behind,
     iso_ms,
     prefixes_of,
+    shares_of,
 )
 from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
 from ironkv.resp.replies import NULL_ARRAY
@@ -23,37 +27,33 @@ def find(view: View, key: bytes) -> Iterator[Place]:
             yield Place("RQ", view.database.index, member.removeprefix(prefix + b"queue:"), prefix)
 
 
-def sample(view: View, place: Place) -> Sample | None:
+def _rate_limited(view: View, prefix: bytes) -> Shares:
+    """Return the jobs that wait behind a `RateLimit`, by queue."""
+
+    def queue_of(job: bytes) -> bytes | None:
+        origin: bytes | None = view.fields(b"%bjob:%b" % (prefix, job)).get(b"origin")
+        return origin
+
+    limits = view.members(prefix + b"rl-keys", MIXED_MAX // 2 + 1)
+    if len(limits) > MIXED_MAX // 2:
+        return Shares(Counter(), is_exact=False)
+    keys = (b"%brl:%b:rate_limited" % (prefix, each) for each in limits)
+    parts = [shares_of(view, key, queue_of, MIXED_MAX // len(limits)) for key in keys]
+    return Shares(sum((each.jobs for each in parts), Counter()), all(each.is_exact for each in parts))
+
+
+def _workers(view: View, place: Place, names: list[bytes]) -> tuple[int, int, int, int]:
+    """Return the live workers that are busy, the jobs that they can be running, and the other workers.
+
+    The last figure is the number of those other workers whose heartbeat is recent.
+    """
     prefix = place.prefix
-    if not view.has(prefix + b"queues"):
-        return None
-
-    def unexpired(registry: bytes) -> int:
-        jobs = view.structure(b"%b%b:%b" % (prefix, registry, place.name), b"zset")
-        return 0 if jobs is None else int(len(jobs) - jobs.up_to_score(view.now_ms // 1000))
-
-    key = b"%bqueue:%b" % (prefix, place.name)
-    length, ids = view.next_jobs(key, "left")
-    sample = Sample(
-        key,
-        "left",
-        waiting=length,
-        heads=(fingerprint(ids),),
-        running=unexpired(b"wip"),
-        delayed=view.length(b"%bscheduled:%b" % (prefix, place.name), b"zset"),
-        failed=unexpired(b"failed"),
-        idle=view.blocked(key),
-        is_paused=view.has(prefix + b"suspended"),
-    )
-    if ids:
-        _, (newest,) = view.next_jobs(key, "right")
-        sample.job_bytes = view.bytes_each(key) + view.bytes_of(b"%bjob:%b" % (prefix, newest))
-        sample.queued_ms = iso_ms(view.fields(b"%bjob:%b" % (prefix, ids[0])).get(b"enqueued_at"))
-    names = view.members(b"%bworkers:%b" % (prefix, place.name), WORKERS_MAX + 1)
     # A killed worker's hash expires after 90 s if the worker was busy, but after 8 minutes if it was idle.
     # A SimpleWorker sends no heartbeat during a job, and its hash may expire much later, or during the job.
     # But each worker listens for commands on a channel of its own.
-    busy = others = recent = 0
+    # A scheduler inherits that subscription, and outlives a worker that is killed.
+    has_scheduler = view.has(b"%bscheduler-lock:%b" % (prefix, place.name))
+    busy = jobs = others = recent = 0
     for name in names:
         worker = view.fields(name)
         if b"death" in worker:
@@ -62,13 +62,59 @@ def sample(view: View, place: Place) -> Sample | None:
         if worker and worker.get(b"state") != b"busy":
             others += 1
             recent += is_recent
-        elif view.channels is None:
-            busy += bool(worker)
+            continue
+        if view.channels is None or (has_scheduler and not worker):
+            is_alive = bool(worker)
         else:
-            busy += is_recent or prefix + b"pubsub:" + name.removeprefix(prefix + b"worker:") in view.channels
+            is_alive = (
+                is_recent or prefix + b"pubsub:" + name.removeprefix(prefix + b"worker:") in view.channels
+            )
+        if is_alive:
+            busy += 1
+            jobs += max(view.length(name + b":executions", b"set"), 1)
+    return busy, jobs, others, recent
+
+
+def sample(view: View, place: Place) -> Sample | None:
+    prefix = place.prefix
+    if not view.has(prefix + b"queues"):
+        return None
+
+    def registry(kind: bytes) -> bytes:
+        return b"%b%b:%b" % (prefix, kind, place.name)
+
+    key = registry(b"queue")
+    length, ids = view.next_jobs(key, "left")
+    failed = view.structure(registry(b"failed"), b"zset")
+    expired = failed.up_to_score(view.now_ms // 1000) - failed.below_score(0) if failed else 0  # -1 is never
+    held = sum(view.length(registry(kind), b"zset") for kind in (b"scheduled", b"deferred", b"ready"))
+    limited = view.shared(_rate_limited, prefix)
+    sample = Sample(
+        key,
+        "left",
+        waiting=length + view.length(key + b":intermediate", b"list"),
+        heads=(fingerprint(ids), 0),
+        delayed=held if limited.is_exact else None,
+        failed=len(failed or ()) - expired,
+        idle=view.blocked(key),
+        is_paused=view.has(prefix + b"suspended"),
+    )
+    if ids:
+        _, (newest,) = view.next_jobs(key, "right")
+        sample.job_bytes = view.bytes_each(key) + view.bytes_of(b"%bjob:%b" % (prefix, newest))
+        sample.queued_ms = iso_ms(view.fields(b"%bjob:%b" % (prefix, ids[0])).get(b"enqueued_at"))
+    names = view.members(registry(b"workers"), WORKERS_MAX + 1)
+    busy, capacity, others, recent = _workers(view, place, names)
+    started, oldest = view.next_jobs(registry(b"wip"), "min")
     sample.is_busy = busy > 0
+    sample.running = started
     if len(names) <= WORKERS_MAX:
         sample.workers = busy + max(recent, min(others, sample.idle or 0))
+        sample.running = min(started, capacity)
+    abandoned = started - sample.running
+    sample.waiting = (sample.waiting or 0) + abandoned + limited.is_exact * limited.jobs[place.name]
+    if abandoned and not sample.workers:  # a live worker takes them back at its next cleanup
+        sample.heads = fingerprint(ids), fingerprint(oldest)
     return sample
 
 

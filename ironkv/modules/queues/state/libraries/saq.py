@@ -15,7 +15,7 @@ _OF_QUEUE: Final = re.compile(rb"saq:(.+):(incomplete|queued|active|schedule|swe
 
 
 def find(view: View, key: bytes) -> Iterator[Place]:
-    if (found := _OF_QUEUE.fullmatch(key)) and view.stored(key, b"zset"):
+    if found := _OF_QUEUE.fullmatch(key):
         yield Place("SAQ", view.database.index, found[1], PREFIX)
 
 
@@ -23,25 +23,24 @@ def sample(view: View, place: Place) -> Sample | None:
     base = b"%b%b:" % (place.prefix, place.name)
     unfinished = view.structure(base + b"incomplete", b"zset")
     length, ids = view.next_jobs(base + b"queued", "left")
-    running = view.length(base + b"active", b"list")
+    taken, active = view.next_jobs(base + b"active", "left")
     # A delayed job has its time as its score, and only a worker moves it on when it is due.
     first_delayed = unfinished.up_to_score(0) if unfinished else 0
     due = max(unfinished.up_to_score(view.now_ms // 1000) - first_delayed, 0) if unfinished else 0
     beats = view.structure(base + b"stats", b"zset")  # the scores are the times at which they expire
     workers = len(beats) - beats.below_score(view.now_ms) if beats else 0
+    running = taken if workers else 0
+    first_due = unfinished.members(first_delayed, first_delayed + 1) if due else []
     sample = Sample(
         base + b"queued",
         "left",
-        waiting=length + due,
-        heads=(
-            fingerprint(ids),
-            fingerprint(unfinished.members(first_delayed, first_delayed + 1) if due else []),
-        ),
+        waiting=length + due + taken - running,
+        heads=(fingerprint(ids), fingerprint(first_due), 0 if workers else fingerprint(active)),
         running=running,
-        delayed=max(len(unfinished or ()) - length - running - due, 0),
+        delayed=max(len(unfinished or ()) - length - taken - due, 0),
         workers=workers,
         idle=view.blocked(base + b"queued"),
-        is_busy=workers > 0 and running > 0,
+        is_busy=running > 0,
     )
     if ids:
         _, (newest,) = view.next_jobs(sample.key, "right")

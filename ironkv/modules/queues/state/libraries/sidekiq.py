@@ -9,14 +9,33 @@ from typing import Final
 import msgspec
 
 from ironkv.modules.queues.state.claims import SCRIPT, UPKEEP, WORK, Claim, Step, Write
-from ironkv.modules.queues.state.libraries.common import WORKERS_MAX, json_number, prefixes_of
-from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
+from ironkv.modules.queues.state.libraries.common import (
+    MIXED_MAX,
+    WORKERS_MAX,
+    Shares,
+    as_number,
+    json_number,
+    prefixes_of,
+    shares_of,
+)
+from ironkv.modules.queues.state.view import EDGE_BYTES, Place, Sample, View, fingerprint
 from ironkv.resp.replies import NULL_ARRAY
+
+JOB_MAX: Final = 4_096
+"""Maximum bytes of a job that is parsed to find its queue."""
+_find_queue: Final = re.compile(rb'"queue":"([^"\\]*)"').search
+
+
+class _SidekiqCapsule(msgspec.Struct):
+    concurrency: int
+    weights: dict[str, int]
 
 
 class _SidekiqProcess(msgspec.Struct):
-    concurrency: int
-    queues: list[str]
+    queues: list[str] = []
+    capsules: dict[str, _SidekiqCapsule] = {}
+    concurrency: int = 0
+    """Since version 8.1.2, this is a field of the process's hash instead."""
 
 
 class _SidekiqWork(msgspec.Struct):
@@ -46,17 +65,39 @@ def _sidekiq_threads(view: View, prefix: bytes) -> tuple[Counter[bytes], Counter
             if not (state := view.fields(prefix + name)):  # it expires a minute after the last heartbeat
                 continue
             process = msgspec.json.decode(state.get(b"info") or b"", type=_SidekiqProcess)
+            if not (process.queues or process.capsules):
+                return None
             work = view.structure(prefix + name + b":work", b"hash")
             work = work or view.structure(prefix + name + b":workers", b"hash")  # before version 6.4.2
-            jobs = work.values() if work and len(work) <= WORKERS_MAX else []
+            jobs = work.values() if work else []
+            if len(work or ()) > WORKERS_MAX:
+                return None
             running.update(msgspec.json.decode(each, type=_SidekiqWork).queue.encode() for each in jobs)
             if state.get(b"quiet") not in (b"true", b"1"):
-                queues = {each.encode() for each in process.queues}
-                threads.update(dict.fromkeys(queues, min(max(process.concurrency, 0), 1 << 20)))
-                busy.update(queues if work else ())
+                concurrency = int(as_number(state.get(b"concurrency")) or process.concurrency)
+                whole = _SidekiqCapsule(concurrency, dict.fromkeys(process.queues, 0))
+                for capsule in process.capsules.values() or [whole]:
+                    queues = {each.encode() for each in capsule.weights}
+                    threads.update(dict.fromkeys(queues, min(max(capsule.concurrency, 0), 1 << 20)))
+                    busy.update(queues if work else ())
     except ValueError, RecursionError, msgspec.DecodeError:
         return None
     return (threads, running, busy) if len(names) <= WORKERS_MAX else None
+
+
+def _sidekiq_sets(view: View, prefix: bytes) -> list[Shares]:
+    """Return the scheduled jobs, those that wait for a retry, and the dead ones, by queue."""
+    return [shares_of(view, prefix + each, _queue_of, MIXED_MAX) for each in (b"schedule", b"retry", b"dead")]
+
+
+def _queue_of(job: bytes) -> bytes | None:
+    if len(job) > JOB_MAX:  # the queue's name comes before or after the arguments
+        found = _find_queue(job[:EDGE_BYTES].partition(b'"args":')[0]) or _find_queue(job[-EDGE_BYTES:])
+        return found[1] if found else None
+    try:
+        return msgspec.json.decode(job, type=_SidekiqWork).queue.encode()
+    except ValueError, RecursionError, msgspec.DecodeError:
+        return None
 
 
 def sample(view: View, place: Place) -> Sample | None:
@@ -81,6 +122,14 @@ def sample(view: View, place: Place) -> Sample | None:
         sample.workers = threads[place.name]
         sample.running = running[place.name]
         sample.is_busy = place.name in busy
+    else:  # a process lives, or its hash would have expired
+        sample.is_busy = True
+    schedule, retry, dead = view.shared(_sidekiq_sets, place.prefix)
+    if schedule.is_exact and retry.is_exact:
+        sample.delayed = schedule.jobs[place.name] + retry.jobs[place.name]
+    if dead.is_exact:
+        sample.failed = dead.jobs[place.name]
+    sample.failures = retry.jobs[place.name] + dead.jobs[place.name]
     return sample
 
 
