@@ -75,6 +75,7 @@ def test_sidekiq_8_has_its_threads_in_capsules(single, client):
     assert figures(single, "waiting", "running", "workers", "state") == {"mailers": (1, 1, 2, "busy")}
 
 
+@pytest.mark.slow
 def test_jobs_that_fail_much_faster_than_before_are_reported(single, client):
     client.ask("SADD queues mail other", "SADD processes p", "HSET bull:flaky:meta version bullmq:6")
     for minute in range(9):

@@ -396,6 +396,7 @@ def test_a_nearly_full_disk_refuses_only_jobs(make_shop, monkeypatch, names):
 # -- the doctor, and the cost
 
 
+@pytest.mark.slow
 def test_the_doctor_counts_the_time_until_jobs_are_refused(make_shop):
     shop = make_shop()
     queue = Celery()

@@ -97,8 +97,8 @@ class Drain:
         self._watch = watch
         self._keyspace = watch.keyspace
         self.turns = Turns()
-        self._workers: dict[object, float] = {}
-        """Time until which each sender or process counts as a worker, the most recent last."""
+        self._workers: dict[tuple[str, object], float] = {}
+        """Time until which a sender or process counts as a library's worker, the most recent last."""
         self._active_until_s: dict[tuple[str, int], float] = {}
         """By library and database: the time until which its workers count as running."""
         self._backlogs: dict[Place, tuple[int, float]] = {}
@@ -161,7 +161,7 @@ class Drain:
                 has_other_data |= command.adds_data
             elif leading is None or _rank(found[1]) > _rank(leading):
                 kind, leading = found
-        if leading and leading.step is Step.NEW_OR_ADDED and self._is_worker(leading.process or sender):
+        if leading and leading.step is Step.NEW_OR_ADDED and self._is_worker(leading.process or sender, kind):
             leading = leading._replace(step=Step.ADDED)
         return kind, leading, has_other_data
 
@@ -189,13 +189,13 @@ class Drain:
 
     def _note_worker(self, sender: object, kind: str, index: int) -> None:
         until_s = self._active_until_s[kind, index] = clock.boot_s() + RECENT_S
-        self._workers.pop(sender, None)
-        self._workers[sender] = until_s
+        self._workers.pop((kind, sender), None)
+        self._workers[kind, sender] = until_s
         if len(self._workers) > WORKERS_MAX:
             del self._workers[next(iter(self._workers))]
 
-    def _is_worker(self, sender: object) -> bool:
-        return clock.boot_s() < self._workers.get(sender, 0.0)
+    def _is_worker(self, sender: object, kind: str) -> bool:
+        return clock.boot_s() < self._workers.get((kind, sender), 0.0)
 
     def _has_workers(self, kind: str, index: int) -> bool:
         return clock.boot_s() < self._active_until_s.get((kind, index), 0.0)
