@@ -49,5 +49,5 @@ class Application:
 
         with contextlib.suppress(NeverHappened):
             wait_for(has_them, f"{name} has {figures}", PATIENCE_S, pause=0.5)
-        assert {field: row.get(field) for field in figures} == figures
+        assert {field: row.get(field) for field in figures} == figures, row
         return row

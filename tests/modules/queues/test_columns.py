@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from tests.modules.queues.models import MODELS
 from tests.modules.queues.watching import MINUTE, SECOND, table, warnings
 from tests.support.queue_watch import client, single
 
@@ -63,6 +64,17 @@ def test_a_queue_that_waits_on_purpose_or_has_an_unknown_worker_is_not_stuck(sin
         "limited": (1, 0, "busy"), "bank": (300, 2, "ok"),
         "future": (1, 0, "busy"), "killed": (1, 0, "stuck"),
     }  # fmt: skip
+
+
+def test_each_library_is_listed_with_its_waiting_jobs(single, client):
+    for model in MODELS:
+        queue = model("arq:queue" if model.__name__ == "Arq" else model.__name__)
+        for command in (*queue.declare(), *queue.add(1, 10), *queue.add(2, 10)):
+            client.call(*command)
+    client.ask('LPUSH taskiq {"task_id":1} {"task_id":2}')
+    single.advance(25 * SECOND)
+    kinds = "Celery", "RQ", "Dramatiq", "BullMQ", "Sidekiq", "arq", "SAQ", "Taskiq"
+    assert sorted(figures(single, "kind", "waiting").values()) == sorted((kind, 2) for kind in kinds)
 
 
 def test_sidekiq_8_has_its_threads_in_capsules(single, client):

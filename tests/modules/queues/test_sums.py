@@ -57,7 +57,7 @@ def taskiq(broker, **figures):
 
 
 CASES = {
-    "Celery-priorities": celery("shop:mail", priority_steps=[*range(10)], sep=":"),
+    "Celery-priorities": celery("mail", priority_steps=[*range(10)], sep=":"),
     "Celery-prefix": celery(UUID_QUEUE, global_keyprefix="{shop}:"),
     "RQ": Case(
         "{rq}:invoices",

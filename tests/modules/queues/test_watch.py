@@ -7,7 +7,7 @@ import pytest
 from ironkv.modules.queues.node import watch
 from ironkv.modules.queues.state import search
 from ironkv.modules.queues.state.tracking import track
-from ironkv.modules.queues.state.view import View
+from ironkv.modules.queues.state.view import Place, View
 from ironkv.replication.peers import channel, wire
 from ironkv.state.slots import slot_of
 from tests.modules.queues.watching import MINUTE, SECOND, declare_celery, fields, table, warnings
@@ -417,14 +417,16 @@ ANCHORS = (
 KEYS = """
     _kombu.binding.q q q:3 unacked unacked_index rq:queues rq:queue:q rq:job:1 rq:wip:q rq:failed:q w w:work
     rq:workers:q d:__heartbeats__ d:q d:q.msgs d:q.XQ d:q.DQ.msgs b:q:meta b:q:wait b:q:prioritized b:q:1
-    b:q:active queues queue:q processes paused b:q:delayed d:q.DQ
+    b:q:active queues queue:q processes paused b:q:delayed d:q.DQ retry schedule dead
+    rq:rl-keys rq:rl:1:rate_limited
+    arq:queue arq:job:1 arq:in-progress:1 saq:q:incomplete saq:q:queued saq:q:active saq:q:stats taskiq
 """
 
 
 def test_no_type_or_content_of_a_librarys_keys_causes_an_exception(single, client):
     chance = random.Random(1)
     keyspace = single.leader().keyspace
-    places = set()
+    places = {Place("arq", 0, b"arq:queue")}
     for _ in range(300):
         for key in chance.sample(KEYS.split(), 8):
             client.ask(f"DEL {key}", *(each.format(key) for each in chance.sample(WRITES, 3)))
@@ -435,7 +437,7 @@ def test_no_type_or_content_of_a_librarys_keys_causes_an_exception(single, clien
         view = View(keyspace.database(0), keyspace.stamp_ms, None)
         for place in places:
             track(view, place, None)
-    assert {place.kind for place in places} == {"Celery", "RQ", "Dramatiq", "BullMQ", "Sidekiq"}
+    assert {place.kind for place in places} == {"Celery", "RQ", "Dramatiq", "BullMQ", "Sidekiq", "arq", "SAQ"}
 
 
 @pytest.mark.parametrize("command", ["BLMOVE a b UP LEFT 0", "BLMPOP 0 1 a MIN", "BZMPOP 0 1 a LEFT"])

@@ -20,7 +20,7 @@ def hang():
 
 if "count" in sys.argv:
     with app.connection() as connection:
-        print(connection.default_channel.queue_declare(os.environ["QUEUE"], passive=True).message_count)
+        print(connection.default_channel.queue_declare(os.environ["QUEUE"]).message_count)
 elif __name__ == "__main__":
     for priority in range(10):
         hang.apply_async(priority=priority)

@@ -22,7 +22,8 @@ async def main():
         print(await queue.count("incomplete"))
     else:
         for scheduled in (0, 0, 0, int(time.time()) + 3_600):
-            await queue.enqueue("hang", scheduled=scheduled, timeout=0)
+            # A starting worker may sweep the job that it has just taken, which then needs a retry.
+            await queue.enqueue("hang", scheduled=scheduled, timeout=0, retries=3)
     await queue.disconnect()
 
 

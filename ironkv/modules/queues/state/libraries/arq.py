@@ -39,7 +39,7 @@ def sample(view: View, place: Place) -> Sample | None:
         is_busy=running > 0,  # the mark of a running job expires with the job's timeout
     )
     if waiting:
-        sample.queued_ms = jobs[waiting[0]]
+        sample.queued_ms = jobs.score(waiting[0])
         sample.job_bytes = view.bytes_each(place.name) + view.bytes_of(_JOB + jobs.members(due - 1, due)[0])
     return sample
 
