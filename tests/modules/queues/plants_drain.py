@@ -16,7 +16,7 @@ PLANTS = (
     Plant(
         "drain: producers fill the margin",
         RULE,
-        "return claim.step not in (Step.NEW, Step.NEW_OR_ADDED)",
+        "return claim.role not in (JobRole.NEW, JobRole.NEW_OR_ADDED)",
         "return True",
         (f"{DRAIN}::test_a_short_queue_is_not_refused_early_and_gets_no_margin",),
     ),

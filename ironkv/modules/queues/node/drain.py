@@ -1,7 +1,7 @@
 """Lets a full queue drain: decides about the requests of job libraries while the leader is short.
 
-The table of libraries says what a request means (`state.claims`). The verdict then depends on the *fill* of
-the memory or the disk (`system.fill`), which is 1 at the limit, and 2 at the end of the margin:
+The table of libraries says what a request means (`JobClaim`). The verdict then depends on the *fill* of the
+memory or the disk (`system.fill`), which is 1 at the limit, and 2 at the end of the margin:
 
     from    what stops
     0.9     new jobs for a long queue
@@ -21,7 +21,7 @@ from typing import Final
 from ironkv.errors import OutOfSpace
 from ironkv.modules.queues.node.watch import QueueWatch
 from ironkv.modules.queues.state.backlog import backlog_of, has_backlog, is_long
-from ironkv.modules.queues.state.claims import SCRIPT, UPKEEP, Claim, Step, Write
+from ironkv.modules.queues.state.claims import SCRIPT, UPKEEP, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries import LIBRARIES
 from ironkv.modules.queues.state.search import NAME_MAX
 from ironkv.modules.queues.state.tracking import title_of
@@ -118,18 +118,18 @@ class Drain:
         kind, claim, has_other_data = self._leading_claim(view, sender, requests)
         if claim is None:
             return Ruling.AS_USUAL
-        if claim.step >= Step.WORK:
+        if claim.role >= JobRole.WORK:
             self._note_worker(claim.process or sender, kind, index)
-        if claim.step in (Step.FINISH, Step.FINISH_AND_FETCH):
+        if claim.role in (JobRole.FINISH, JobRole.FINISH_AND_FETCH):
             self.turns.end()
-        if claim.step >= Step.FETCH and claim.place is not None and (may_hold or claim.fetch_flag):
+        if claim.role >= JobRole.FETCH and claim.place is not None and (may_hold or claim.fetch_flag):
             if not self.turns.take(claim.place, scarcity.fill):
                 if not claim.fetch_flag:
                     return HeldFetch(claim.nothing)
                 if len(requests) == 1:
                     requests[0][1][claim.fetch_flag] = b"0"
-        elif claim.step in (Step.NEW, Step.NEW_OR_ADDED) and claim.place is not None:
-            is_doubtful = claim.step is Step.NEW_OR_ADDED and self._has_workers(kind, index)
+        elif claim.role in (JobRole.NEW, JobRole.NEW_OR_ADDED) and claim.place is not None:
+            is_doubtful = claim.role is JobRole.NEW_OR_ADDED and self._has_workers(kind, index)
             is_due = scarcity.fill >= (DOUBTFUL_JOBS_END if is_doubtful else NEARLY_FULL)
             if is_due and self._is_backlogged(view, claim.place, scarcity):
                 return _refusal(claim.place, scarcity)
@@ -146,7 +146,7 @@ class Drain:
 
     def _leading_claim(
         self, view: View, sender: object, requests: Requests
-    ) -> tuple[str, Claim | None, bool]:
+    ) -> tuple[str, JobClaim | None, bool]:
         """Return the library and the claim that count for a request, and whether it adds other data, too."""
         kind = ""
         leading = None
@@ -161,13 +161,17 @@ class Drain:
                 has_other_data |= command.adds_data
             elif leading is None or _rank(found[1]) > _rank(leading):
                 kind, leading = found
-        if leading and leading.step is Step.NEW_OR_ADDED and self._is_worker(leading.process or sender, kind):
-            leading = leading._replace(step=Step.ADDED)
+        if (
+            leading
+            and leading.role is JobRole.NEW_OR_ADDED
+            and self._is_worker(leading.process or sender, kind)
+        ):
+            leading = leading._replace(role=JobRole.ADDED)
         return kind, leading, has_other_data
 
     def _claim_of(
         self, view: View, command: Command, args: Args, previous: Args | tuple[()]
-    ) -> tuple[str, Claim] | None:
+    ) -> tuple[str, JobClaim] | None:
         if command.route is not WRITE:
             return None
         if command.name == "SCRIPT|LOAD":  # each worker loads its scripts, which Redis also allows when full
@@ -176,7 +180,7 @@ class Drain:
         keys = keys_of(command, args)
         if not (keys or name == SCRIPT) or max(map(len, keys), default=0) > NAME_MAX:
             return None
-        write = Write(name, args, keys, previous)
+        write = QueueWrite(name, args, keys, previous)
         for kind, claim_of in _CLAIMERS:
             try:
                 if (claim := claim_of(view, write)) is not None:
@@ -217,14 +221,14 @@ class Drain:
         return is_long(size, scarcity.capacity) and has_backlog(total, scarcity.capacity)
 
 
-def _rank(claim: Claim) -> tuple[Step, bool]:
-    return claim.step, claim.place is not None
+def _rank(claim: JobClaim) -> tuple[JobRole, bool]:
+    return claim.role, claim.place is not None
 
 
-def _may_use_margin(claim: Claim, scarcity: Scarcity) -> bool:
-    if claim.step is Step.ADDED:
+def _may_use_margin(claim: JobClaim, scarcity: Scarcity) -> bool:
+    if claim.role is JobRole.ADDED:
         return scarcity.fill < ADDED_JOBS_END
-    return claim.step not in (Step.NEW, Step.NEW_OR_ADDED)
+    return claim.role not in (JobRole.NEW, JobRole.NEW_OR_ADDED)
 
 
 def _refusal(place: Place, scarcity: Scarcity) -> OutOfSpace:

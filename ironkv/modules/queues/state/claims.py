@@ -1,4 +1,4 @@
-"""What a request means for a job queue. Each library recognizes its own requests, and returns a `Claim`."""
+"""What a request means for a job queue. Each library recognizes its own requests, and returns a `JobClaim`."""
 
 from collections.abc import Sequence
 from enum import IntEnum, auto
@@ -8,11 +8,11 @@ from ironkv.modules.queues.state.view import Place
 from ironkv.resp.replies import Reply
 
 SCRIPT: Final = b"EVAL"
-"""The `Write.name` of both EVAL and EVALSHA."""
+"""The `QueueWrite.name` of both EVAL and EVALSHA."""
 PUSHES: Final = (b"LPUSH", b"RPUSH")
 
 
-class Write(NamedTuple):
+class QueueWrite(NamedTuple):
     """One write command of a client, which has not run yet. It has a key, unless it is a script."""
 
     name: bytes
@@ -33,7 +33,7 @@ class Write(NamedTuple):
         return self.args[3 + len(self.keys) :]
 
 
-class Step(IntEnum):
+class JobRole(IntEnum):
     """The part that a write plays in a job's life. In a transaction, the highest one counts for all."""
 
     UPKEEP = auto()
@@ -53,10 +53,10 @@ class Step(IntEnum):
     FINISH_AND_FETCH = auto()
 
 
-class Claim(NamedTuple):
+class JobClaim(NamedTuple):
     """A library's statement that a write is one of its own."""
 
-    step: Step
+    role: JobRole
     place: Place | None = None
     """The queue. It is needed to refuse a job early, and for a fetch."""
     nothing: Reply = None
@@ -67,6 +67,6 @@ class Claim(NamedTuple):
     """The id of the sender's process, if the request shows it."""
 
 
-UPKEEP: Final = Claim(Step.UPKEEP)
-WORK: Final = Claim(Step.WORK)
-FINISH: Final = Claim(Step.FINISH)
+UPKEEP: Final = JobClaim(JobRole.UPKEEP)
+WORK: Final = JobClaim(JobRole.WORK)
+FINISH: Final = JobClaim(JobRole.FINISH)

@@ -18,7 +18,7 @@ of applications run the real libraries.
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from ironkv.modules.queues.state.claims import Claim, Write
+from ironkv.modules.queues.state.claims import JobClaim, QueueWrite
 from ironkv.modules.queues.state.libraries import (
     arq,
     bullmq,
@@ -42,7 +42,7 @@ class QueueLibrary(NamedTuple):
     """Parts of the names of the keys for `find`. A line break stands for the end of the name."""
     usual_prefix: bytes = b""
     """Prefix that is left out of a queue's name."""
-    claim: Callable[[View, Write], Claim | None] | None = None
+    claim: Callable[[View, QueueWrite], JobClaim | None] | None = None
     backlog: Callable[[View, Place], int] | None = None
     results: str = ""
     """The option by which the library keeps fewer finished jobs or results."""

@@ -6,7 +6,7 @@ A job stays in the sorted set while it runs. Only the queue's own key can have a
 from collections.abc import Iterator
 from typing import Final
 
-from ironkv.modules.queues.state.claims import FINISH, WORK, Claim, Step, Write
+from ironkv.modules.queues.state.claims import FINISH, WORK, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries.common import SIZES_MAX, WORKERS_MAX, bytes_behind
 from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
 from ironkv.resp.replies import NULL_ARRAY
@@ -44,17 +44,17 @@ def sample(view: View, place: Place) -> Sample | None:
     return sample
 
 
-def claim(view: View, write: Write) -> Claim | None:
+def claim(view: View, write: QueueWrite) -> JobClaim | None:
     key = write.key
     if key.startswith(_JOB) and write.name == b"PSETEX":
         # A worker would exit if it could not add the job of its own timetable.
-        return Claim(Step.ADDED if key.startswith(_JOB + b"cron:") else Step.NEW_OR_ADDED)
+        return JobClaim(JobRole.ADDED if key.startswith(_JOB + b"cron:") else JobRole.NEW_OR_ADDED)
     if write.name == b"ZADD" and write.previous[1:2] == [_JOB + write.args[-1]]:
-        step = Step.ADDED if write.args[-1].startswith(b"cron:") else Step.NEW_OR_ADDED
-        return Claim(step, Place("arq", view.database.index, key))
+        role = JobRole.ADDED if write.args[-1].startswith(b"cron:") else JobRole.NEW_OR_ADDED
+        return JobClaim(role, Place("arq", view.database.index, key))
     if key.startswith(_RUNNING) and write.name == b"PSETEX":
         # The worker watches that key, and takes a null reply to mean that another worker has the job.
-        return Claim(Step.FETCH, Place("arq", view.database.index, b""), NULL_ARRAY)
+        return JobClaim(JobRole.FETCH, Place("arq", view.database.index, b""), NULL_ARRAY)
     if write.name == b"DEL" and any(each.startswith(_RUNNING) for each in write.keys):
         return FINISH
     if key.startswith((b"arq:retry:", b"arq:result:")):

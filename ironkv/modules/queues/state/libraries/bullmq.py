@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from ironkv.modules.queues.state.claims import FINISH, SCRIPT, UPKEEP, WORK, Claim, Step, Write
+from ironkv.modules.queues.state.claims import FINISH, SCRIPT, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries.common import WORKERS_MAX, as_number, bytes_behind, prefixes_of
 from ironkv.modules.queues.state.table import End
 from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
@@ -90,7 +90,7 @@ def sample(view: View, place: Place) -> Sample | None:
 # -- requests: scripts, which are told apart by their keys, because their texts change with each release
 
 
-def claim(view: View, write: Write) -> Claim | None:
+def claim(view: View, write: QueueWrite) -> JobClaim | None:
     if write.name != SCRIPT and not write.key.endswith(b":meta"):
         return None
     base = next((each for each in prefixes_of(write.key) if _is_queue(view, each)), None)
@@ -105,16 +105,16 @@ def claim(view: View, write: Write) -> Claim | None:
         schedulers = view.structure(base + b"repeat", b"zset") if b"repeat" in keys else None
         if schedulers and any(each in schedulers for each in argv[:3]):
             return UPKEEP  # a job scheduler has only one job at a time
-        return Claim(Step.NEW_OR_ADDED, place)
+        return JobClaim(JobRole.NEW_OR_ADDED, place)
     if keys[:2] == [b"wait", b"active"] and len(argv) == 3 and argv[0] == base:  # moveToActive
         has_jobs = any(view.has(base + each) for each in (b"wait", b"prioritized", b"delayed"))
         is_paused = b"paused" in view.fields(base + b"meta")
-        return Claim(Step.FETCH, place, [0, 0, 0, 0]) if has_jobs and not is_paused else WORK
+        return JobClaim(JobRole.FETCH, place, [0, 0, 0, 0]) if has_jobs and not is_paused else WORK
     if b"active" in keys and b"stalled" in keys and b"stalled-check" not in keys:
         # moveToFinished and moveToDelayed can take the next job in the same call.
         at = 5 if b"completed" in keys or b"failed" in keys else 7
         if b"limiter" in keys and argv[at : at + 1] == [b"1"]:
-            return Claim(Step.FINISH_AND_FETCH, place, fetch_flag=3 + len(keys) + at)
+            return JobClaim(JobRole.FINISH_AND_FETCH, place, fetch_flag=3 + len(keys) + at)
         return FINISH
     return WORK if b"stalled" in keys else UPKEEP
 

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from ironkv.modules.queues.state.claims import FINISH, PUSHES, UPKEEP, WORK, Claim, Step, Write
+from ironkv.modules.queues.state.claims import FINISH, PUSHES, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries.common import WORKERS_MAX
 from ironkv.modules.queues.state.view import EDGE_BYTES, Place, Sample, View, fingerprint
 from ironkv.resp.replies import NULL_ARRAY
@@ -77,24 +77,24 @@ _find_routing_key: Final = re.compile(rb'"routing_key": ?"([^"]*)"').search
 _PRIORITY: Final = re.compile(rb"(.*?)(\x06\x16|:)\d", re.DOTALL)
 
 
-def claim(view: View, write: Write) -> Claim | None:
+def claim(view: View, write: QueueWrite) -> JobClaim | None:
     key = write.key
     if write.name in PUSHES and _is_message(write.args[-1]):
         headers = write.args[-1][-HEADERS_BYTES:]
         if _is_again(headers) or b".pidbox" in key:
             return UPKEEP
         if (parent := _find_parent(headers)) is None:  # of protocol 1, or of kombu alone
-            step = Step.NEW_OR_ADDED
+            role = JobRole.NEW_OR_ADDED
         else:
-            step = Step.NEW if parent[1] else Step.ADDED
-        return Claim(step, _place_of(view, key, headers))
+            role = JobRole.NEW if parent[1] else JobRole.ADDED
+        return JobClaim(role, _place_of(view, key, headers))
     if write.name in (b"BRPOP", b"RPOP"):
         for each in write.keys:
             if jobs := view.next_jobs(each, "right")[1]:
                 if b".pidbox" in each or not _is_message(jobs[0]):
                     return None
                 place = _place_of(view, each, jobs[0][-HEADERS_BYTES:])
-                return Claim(Step.FETCH, place, NULL_ARRAY if write.name == b"BRPOP" else None)
+                return JobClaim(JobRole.FETCH, place, NULL_ARRAY if write.name == b"BRPOP" else None)
     if key.endswith((b"unacked", b"unacked_index", b"unacked_mutex")):
         return FINISH if write.name == b"HDEL" else WORK
     if b"_kombu.binding" in key:

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from ironkv.modules.queues.state.claims import SCRIPT, UPKEEP, WORK, Claim, Step, Write
+from ironkv.modules.queues.state.claims import SCRIPT, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries.common import ALIVE_MS, WORKERS_MAX, json_number
 from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
 
@@ -101,14 +101,14 @@ def sample(view: View, place: Place) -> Sample | None:
 # -- requests: one script, whose arguments begin with a command, the time, the queue and the sender's id
 
 _STEPS: Final = {
-    b"enqueue": Step.NEW_OR_ADDED, b"fetch": Step.FETCH, b"ack": Step.FINISH, b"nack": Step.FINISH,
-    b"requeue": Step.WORK, b"purge": Step.UPKEEP, b"qsize": Step.UPKEEP,
+    b"enqueue": JobRole.NEW_OR_ADDED, b"fetch": JobRole.FETCH, b"ack": JobRole.FINISH, b"nack": JobRole.FINISH,
+    b"requeue": JobRole.WORK, b"purge": JobRole.UPKEEP, b"qsize": JobRole.UPKEEP,
 }  # fmt: skip
 _is_retry: Final = re.compile(rb'"retries": ?[1-9]').search
 _is_result: Final = re.compile(rb"[0-9a-f]{32}$|dramatiq-results:").match
 
 
-def claim(view: View, write: Write) -> Claim | None:
+def claim(view: View, write: QueueWrite) -> JobClaim | None:
     if write.name == b"LPUSH" and write.previous == [b"DEL", write.key] and _is_result(write.key):
         return WORK
     if write.name != SCRIPT:
@@ -120,22 +120,22 @@ def claim(view: View, write: Write) -> Claim | None:
         return UPKEEP if text is None or b"find_max_unpack_size" in text else None
     if len(write.keys) != 1 or len(argv) < 8 or argv[0] not in _STEPS or not argv[1].isdigit():
         return None
-    step = _STEPS[argv[0]]
+    role = _STEPS[argv[0]]
     _, _, queue, process, *_ = argv
     place = Place("Dramatiq", view.database.index, queue.removesuffix(b".DQ"), write.key + b":")
-    if step is Step.NEW_OR_ADDED:
+    if role is JobRole.NEW_OR_ADDED:
         held = b"%b__acks__.%b.%b" % (place.prefix, process, place.name)
         is_retry = _is_retry(argv[-1], max(argv[-1].rfind(b'"options":'), 0))
         # A worker holds a delayed job until it has added that job to the queue.
         if view.has(held + b".DQ") or (is_retry and view.has(held)):
-            step = Step.WORK
+            role = JobRole.WORK
         elif view.has(held):
-            step = Step.ADDED
-    elif step >= Step.FINISH:
-        is_idle = step is Step.FETCH and not view.has(place.prefix + queue)
+            role = JobRole.ADDED
+    elif role >= JobRole.FINISH:
+        is_idle = role is JobRole.FETCH and not view.has(place.prefix + queue)
         if is_idle or queue != place.name:  # a delayed job does not run when it is fetched
-            step = Step.WORK
-    return Claim(step, place, [], process=process)
+            role = JobRole.WORK
+    return JobClaim(role, place, [], process=process)
 
 
 def backlog(view: View, place: Place) -> int:

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
-from ironkv.modules.queues.state.claims import FINISH, SCRIPT, UPKEEP, WORK, Claim, Step, Write
+from ironkv.modules.queues.state.claims import FINISH, SCRIPT, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries.common import (
     ALIVE_MS,
     MIXED_MAX,
@@ -131,7 +131,7 @@ _REMOVALS: Final = (b"ZREM", b"SREM", b"DEL", b"UNLINK")
 _POPS: Final = (b"BLMOVE", b"LMOVE", b"BLPOP", b"LPOP")
 
 
-def claim(view: View, write: Write) -> Claim | None:
+def claim(view: View, write: QueueWrite) -> JobClaim | None:
     key = write.key
     for prefix in prefixes_of(key):
         if (found := _find_kind_of_key(key, len(prefix))) and _is_prefix(view, prefix):
@@ -147,7 +147,7 @@ def claim(view: View, write: Write) -> Claim | None:
         if (source := next(filter(view.has, sources), None)) is None:
             return WORK
         place = Place("RQ", view.database.index, source.removeprefix(prefix + b"queue:"), prefix)
-        return Claim(Step.FETCH, place, NULL_ARRAY if write.name.startswith(b"B") else None)
+        return JobClaim(JobRole.FETCH, place, NULL_ARRAY if write.name.startswith(b"B") else None)
     if found[2] == b"job" and write.name in (b"HSET", b"HMSET", SCRIPT):
         return _claim_of_job(view, write, prefix)
     return UPKEEP
@@ -157,7 +157,7 @@ def _is_prefix(view: View, prefix: bytes) -> bool:
     return any(each.startswith(prefix + b"queue:") for each in view.members(prefix + b"queues", 1))
 
 
-def _claim_of_job(view: View, write: Write, prefix: bytes) -> Claim:
+def _claim_of_job(view: View, write: QueueWrite, prefix: bytes) -> JobClaim:
     """Judge a write to a job's hash. A retry stores the job again, and keeps the time of its creation."""
     args = write.args
     created = args[args.index(b"created_at") + 1] if b"created_at" in args[:-1] else None
@@ -165,9 +165,9 @@ def _claim_of_job(view: View, write: Write, prefix: bytes) -> Claim:
     if args[2] == b"last_heartbeat" or (stored and created in (None, stored.get(b"created_at"))):
         return UPKEEP
     if b"origin" not in args[:-1]:
-        return Claim(Step.NEW_OR_ADDED)
+        return JobClaim(JobRole.NEW_OR_ADDED)
     name = args[args.index(b"origin") + 1]
-    return Claim(Step.NEW_OR_ADDED, Place("RQ", view.database.index, name, prefix))
+    return JobClaim(JobRole.NEW_OR_ADDED, Place("RQ", view.database.index, name, prefix))
 
 
 def backlog(view: View, place: Place) -> int:

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from ironkv.modules.queues.state.claims import FINISH, SCRIPT, UPKEEP, WORK, Claim, Step, Write
+from ironkv.modules.queues.state.claims import FINISH, SCRIPT, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries.common import bytes_behind
 from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
 from ironkv.resp.replies import NULL_ARRAY
@@ -48,7 +48,7 @@ def sample(view: View, place: Place) -> Sample | None:
     return sample
 
 
-def claim(view: View, write: Write) -> Claim | None:
+def claim(view: View, write: QueueWrite) -> JobClaim | None:
     key = write.key
     if key.startswith((_JOB, b"saq:abort:")):
         return UPKEEP if write.previous or view.has(key) else None
@@ -58,9 +58,9 @@ def claim(view: View, write: Write) -> Claim | None:
     if write.name == SCRIPT and found[2] == b"incomplete":
         # A worker adds the jobs of its timetable before it looks for due jobs, and would never get to these.
         is_cron = any(each.startswith(b"%b%b:cron:" % (_JOB, place.name)) for each in write.keys)
-        return Claim(Step.ADDED if is_cron else Step.NEW_OR_ADDED, place)
+        return JobClaim(JobRole.ADDED if is_cron else JobRole.NEW_OR_ADDED, place)
     if write.name in (b"BLMOVE", b"BRPOPLPUSH") and view.has(key):
-        return Claim(Step.FETCH, place, NULL_ARRAY)
+        return JobClaim(JobRole.FETCH, place, NULL_ARRAY)
     if write.name == b"LREM" and found[2] == b"active" and not write.previous:
         return FINISH
     return UPKEEP if found[2] in (b"incomplete", b"queued", b"active") else WORK

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from ironkv.modules.queues.state.claims import SCRIPT, UPKEEP, WORK, Claim, Step, Write
+from ironkv.modules.queues.state.claims import SCRIPT, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries.common import (
     MIXED_MAX,
     WORKERS_MAX,
@@ -145,7 +145,7 @@ _find_own_key: Final = re.compile(
 """Matches what follows the prefix: also counters, metrics, iterations, and the keys of a process."""
 
 
-def claim(view: View, write: Write) -> Claim | None:
+def claim(view: View, write: QueueWrite) -> JobClaim | None:
     for prefix in (b"", *prefixes_of(write.key)):
         if found := _find_own_key(write.key, len(prefix)):
             break
@@ -156,7 +156,7 @@ def claim(view: View, write: Write) -> Claim | None:
         for key in write.keys:
             if jobs := view.next_jobs(key, "right")[1]:
                 # A thread asks for a job only when it has finished the last one, and reports nothing else.
-                fetch = Claim(Step.FINISH_AND_FETCH, _place_of(view, key, prefix), NULL_ARRAY)
+                fetch = JobClaim(JobRole.FINISH_AND_FETCH, _place_of(view, key, prefix), NULL_ARRAY)
                 return fetch if _is_job(jobs[0]) else None
         return None
     if write.name in (b"LPUSH", b"RPUSH", b"ZADD"):
@@ -166,7 +166,7 @@ def claim(view: View, write: Write) -> Claim | None:
             return WORK
         if _has_waited(write):
             return UPKEEP  # or a producer was paused, whose next job must not pass for a worker's
-        return Claim(Step.NEW_OR_ADDED, _place_of(view, write.key, prefix))
+        return JobClaim(JobRole.NEW_OR_ADDED, _place_of(view, write.key, prefix))
     if found["queue"] or not _is_in_use(view, prefix):
         return None
     if found["set"]:  # the script that takes a due job, which the same connection pushes next
@@ -196,7 +196,7 @@ def _is_in_use(view: View, prefix: bytes) -> bool:
     return any(b"beat" in each for each in processes) or any(jobs and _is_job(jobs[0]) for jobs in firsts)
 
 
-def _has_waited(write: Write) -> bool:
+def _has_waited(write: QueueWrite) -> bool:
     """Return whether a push is that of a retry or of a delayed job. Both come one at a time."""
     if write.name != b"LPUSH" or len(write.args) != 3:
         return False
