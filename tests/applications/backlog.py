@@ -102,7 +102,7 @@ class Backlogged(Running):
         number = next(self._numbers)
         producer.stdin.write(b"%d kept 1 %d\n" % (number, self._job_bytes))
         answer = producer.stdout.readline()
-        if not answer or number > CALLS_MAX:
+        if answer.split()[:1] != [b"%d" % number] or number > CALLS_MAX:
             raise NeverHappened(
                 "\n".join([f"{self.name} has not filled the store:", *self.log_lines()[-15:]])
             )

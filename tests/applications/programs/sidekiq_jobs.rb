@@ -1,6 +1,8 @@
 # Sidekiq: the job, and the producer. Sidekiq finds the server in REDIS_URL.
 require "sidekiq"
 
+Sidekiq.logger.reopen($stderr) # newer versions log their connection, and the output is for answers
+
 class Record
   include Sidekiq::Worker
   sidekiq_retry_in { 1 }

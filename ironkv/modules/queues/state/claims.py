@@ -1,4 +1,4 @@
-"""What a request means for a job queue. Each library recognizes its own requests, and returns a `JobClaim`."""
+"""What a request means for a job queue. Each library recognizes its own, and returns a `JobClaim`."""
 
 from collections.abc import Sequence
 from enum import IntEnum, auto

@@ -1,6 +1,8 @@
 # Sidekiq: run as a script, it queues three jobs that never end, and one for later.
 require "sidekiq"
 
+Sidekiq.logger.reopen($stderr) # newer versions log their connection, and the output is for answers
+
 class Hang
   include Sidekiq::Worker
   sidekiq_options queue: "mailers"

@@ -100,9 +100,9 @@ def sample(view: View, place: Place) -> Sample | None:
 
 # -- requests: one script, whose arguments begin with a command, the time, the queue and the sender's id
 
-_STEPS: Final = {
-    b"enqueue": JobRole.NEW_OR_ADDED, b"fetch": JobRole.FETCH, b"ack": JobRole.FINISH, b"nack": JobRole.FINISH,
-    b"requeue": JobRole.WORK, b"purge": JobRole.UPKEEP, b"qsize": JobRole.UPKEEP,
+_ROLES: Final = {
+    b"enqueue": JobRole.NEW_OR_ADDED, b"fetch": JobRole.FETCH, b"ack": JobRole.FINISH,
+    b"nack": JobRole.FINISH, b"requeue": JobRole.WORK, b"purge": JobRole.UPKEEP, b"qsize": JobRole.UPKEEP,
 }  # fmt: skip
 _is_retry: Final = re.compile(rb'"retries": ?[1-9]').search
 _is_result: Final = re.compile(rb"[0-9a-f]{32}$|dramatiq-results:").match
@@ -118,9 +118,9 @@ def claim(view: View, write: QueueWrite) -> JobClaim | None:
         # Each process first measures Lua's stack. It sends that script's text only after NOSCRIPT.
         text = view.database.keyspace.tables.scripts.texts.get(write.args[1])
         return UPKEEP if text is None or b"find_max_unpack_size" in text else None
-    if len(write.keys) != 1 or len(argv) < 8 or argv[0] not in _STEPS or not argv[1].isdigit():
+    if len(write.keys) != 1 or len(argv) < 8 or argv[0] not in _ROLES or not argv[1].isdigit():
         return None
-    role = _STEPS[argv[0]]
+    role = _ROLES[argv[0]]
     _, _, queue, process, *_ = argv
     place = Place("Dramatiq", view.database.index, queue.removesuffix(b".DQ"), write.key + b":")
     if role is JobRole.NEW_OR_ADDED:
