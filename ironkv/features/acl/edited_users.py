@@ -51,6 +51,7 @@ from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
 
 log = logging.getLogger(__name__)
 
+FILE: Final = "adopted-users"
 POLL_S: Final = 0.1
 PATIENCE_S: Final = 5.0
 """Seconds after an election for which a change of users waits for a restore's users, before it is refused."""
@@ -104,7 +105,7 @@ class EditedUsers(Feature, Observer):
         self._authorizer = authorizer
         self._accounts = authorizer.accounts
         self._lineage = lineage
-        self._last_adopted = LastAdopted(self.group.persistence.directory.path / "adopted-users")
+        self._last_adopted = LastAdopted(self.group.persistence.directory.path / FILE)
         self._ballot = Ballot(self.group, UsersVote, self._own_message, _read)
         self._is_saved = False
         """Whether this node's vote has the users of an ACL SAVE."""
