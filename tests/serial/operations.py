@@ -29,6 +29,7 @@ NOT_DONE: Final = (
     "NOTLEADER", "CLUSTERDOWN", "LOADING", "TRYAGAIN", "UNBLOCKED", "BUSY ", "NOSCRIPT", "MASTERDOWN",
     "ERR Function not found", "ERR Error running script: Script killed", "ERR write aborted",
     "OOM command not allowed: a node has too little",
+    "OOM this reply exceeds maxmemory-clients, and nothing was done",
 )  # fmt: skip
 """Errors that promise that nothing was done, and that do not depend on the keys."""
 _ABORTED: Final = "EXECABORT Transaction discarded because of: "
