@@ -1,5 +1,6 @@
 """Credentials of the archive's object store: environment variables that a bundle carries to each node."""
 
+import io
 import json
 import re
 import shlex
@@ -35,17 +36,28 @@ def from_file(file: Path) -> dict[str, str]:
         if not line.strip() or line.lstrip().startswith(b"#"):
             continue
         try:
-            (word,) = shlex.split(line.decode().removeprefix("export "))
+            word, rest = _split_first_word(line.decode().strip().removeprefix("export "))
         except ValueError:
-            word = ""
+            raise WrongUsage(f"{file}, line {number}: a quote is not closed, or it is not UTF-8") from None
         found = _assignment(word)
         if found is None:  # the message does not quote the line, which may have a secret
             raise WrongUsage(
                 f"{file}, line {number}: must be NAME=value, with a name that begins with AWS_, AZURE_ or "
                 "GOOGLE_"
             )
+        if rest and not rest.startswith("#"):
+            raise WrongUsage(f"{file}, line {number}: a value with blanks must be in quotes")
         variables[found[1]] = found[2]
     return variables
+
+
+def _split_first_word(line: str) -> tuple[str, str]:
+    """Return the first word as a shell reads it, and the rest of the line. Raises ValueError."""
+    rest = io.StringIO(line)
+    words = shlex.shlex(rest, posix=True)
+    words.whitespace_split = True
+    words.commenters = ""  # unlike a shell, shlex would also cut off a secret at a # in its middle
+    return words.get_token() or "", rest.read().strip()
 
 
 def portable(variables: Mapping[str, str]) -> dict[str, str]:
