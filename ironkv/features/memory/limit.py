@@ -85,7 +85,9 @@ class ReachableLimit:
     def note_configured(self) -> None:
         """Record the current value of `limits.maxmemory` as the one that the operator has configured."""
         self._configured = self._settings.limits.maxmemory
-        self.is_default_of_machine = False
+        self.is_default_of_machine = (
+            self._settings.has_default_maxmemory and self._configured != self._without_machine
+        )
 
     def ignore_machine(self) -> None:
         """Replace the default by that for the container or `ulimit`, or by no limit if there is neither."""
