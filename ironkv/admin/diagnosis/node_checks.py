@@ -168,6 +168,8 @@ def _writes(node: NodeStatus) -> Iterator[Finding]:
             advice = f"Even deletes fail. Free up space on its disk. {FULL_DISK_GUIDE}"
         else:
             advice = f"Free up space on its disk, or delete keys. {FULL_DISK_GUIDE}"
+        if "map size" not in reason and not node.journal_waits:
+            advice = _workers_first(node) + advice
         yield trouble("writes", f"{node.id} refuses commands that add data: {reason}. {advice}")
     elif node.journal_waits:
         yield trouble("writes", f"{node.id}: a write is waiting for disk space. Free up space on its disk")
@@ -177,6 +179,12 @@ def _writes(node: NodeStatus) -> Iterator[Finding]:
             f"{node.id} has refused commands with OOM or MISCONF {RECENTLY} ({count:,} in total). Check "
             "maxmemory, maxmemory-clients, and the free memory and disk space of the machine",
         )
+
+
+def _workers_first(node: NodeStatus) -> str:
+    """Return the advice that comes before deleting keys if jobs take much of a node's space."""
+    queue = node.info.get("queues_longest")
+    return f"Start workers for the queue {queue}: they can drain even a full node. Or else: " if queue else ""
 
 
 def _maxmemory(node: NodeStatus) -> Iterator[Finding]:
@@ -191,7 +199,7 @@ def _maxmemory(node: NodeStatus) -> Iterator[Finding]:
         yield warning(
             "memory",
             f"{node.id} has {size(used)} of data. As leader, it refuses writes once it reaches its "
-            f"maxmemory of {size(limit)}. Delete keys, "
+            f"maxmemory of {size(limit)}. {_workers_first(node)}Delete keys, "
             f"or {RAISE_MAXMEMORY}",
         )
 
