@@ -74,10 +74,11 @@ DIFFERING: Final = {
     "CLIENT LIST": "has the same fields as CLIENT INFO, and lacks the additional filters of Valkey 9, such as NAME and IP",
     "SELECT": "with shards, only database 0 exists. The same holds for clients that connect directly to a node with "
     '`on_follower_write = "redirect"`',
-    "BGREWRITEAOF, BGSAVE, SAVE": "takes a snapshot, after waiting for one that is in progress. Acknowledged writes are on disk even without a snapshot",
+    "BGREWRITEAOF, BGSAVE, SAVE": "takes a snapshot, after waiting for one that is in progress. Acknowledged writes are on disk even without a snapshot. "
+    "Fails while the data directory has a `dump.rdb` or append-only files of Redis",
     "CLIENT CAPA": "after `CLIENT CAPA redirect`, a node that cannot forward a write replies `REDIRECT` with the leader's address",
     "CLIENT MAINT_NOTIFICATIONS": "after a handover, the old leader sends its clients `MOVING` with the new leader's address. In `forward` mode, "
-    "`MOVING` is sent only by a node that shuts down, and only if the other nodes have an `announce_host`. redis-py needs the same port on all nodes",
+    "`MOVING` is sent only by a node that shuts down, and only if the other nodes have an `announce_host`. Only redis-py gets the message, and only if all nodes have the same port",
     "COMMANDLOG GET, COMMANDLOG LEN, COMMANDLOG RESET": "the log of large replies records only replies of 1 kB or more to commands "
     "that read or write data. Replies to blocked commands are not recorded",
     "CONFIG REWRITE": "writes the changes made by CONFIG SET to the node's settings file, and keeps the rest of the file. "
