@@ -147,3 +147,13 @@ def test_a_follower_behind_a_slow_link_sees_no_outage(make_cluster: Maker, sign:
         assert not follower.group.leader_watch.writes_wait_for_commit
     cluster.heal()
     assert outage.codes(ms=1_000) == [1]
+
+
+def test_the_time_between_two_rare_heartbeats_is_no_silence(make_cluster: Maker) -> None:
+    cluster = make_cluster()
+    cluster.raft = {"heartbeat_ms": 2_000, "election_timeout_ms": 6_000}
+    cluster.boot()
+    cluster.elect("node1")
+    for _ in range(50):
+        cluster.advance(100)
+        assert not cluster.nodes["node2"].group.leader_watch.writes_wait_for_commit

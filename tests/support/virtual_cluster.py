@@ -384,6 +384,7 @@ class Cluster:
         self.server = server or {}
         """Further settings of the section `server`."""
         self.snapshot = dict(snapshot or {})
+        self.raft = {"heartbeat_ms": 50, "election_timeout_ms": 300}
         self.names = [f"node{n + 1}" for n in range(size)]
         self.is_shard = False
         """Whether even a single node has `cluster.enabled`, as a shard must."""
@@ -457,7 +458,7 @@ class Cluster:
                     "compare_every_s": self.compare_every_s,
                     "sharded": self.sharded,
                 },
-                "raft": {"heartbeat_ms": 50, "election_timeout_ms": 300, "reads": self.reads},
+                "raft": {**self.raft, "reads": self.reads},
                 "limits": self.limits,
                 "journal": {"map_size": 1 << 30},  # a test may write much while no periodic job runs
                 "snapshot": self.snapshot,
