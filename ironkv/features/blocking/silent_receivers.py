@@ -75,7 +75,7 @@ class SilentReceivers:
         if isinstance(relay, bytes):
             return self._sessions.polled_at_ms(relay)
         progress = self._group.driver.core.followers.get(relay)
-        return 0.0 if progress is None else max(progress.heard, progress.alive)
+        return 0.0 if progress is None else progress.heard  # `alive` may only be its kernel
 
     def _continue_heard(self) -> None:
         """End the parking for each relay that was heard since, even if that is over a second ago by now."""

@@ -10,6 +10,7 @@ pytestmark = pytest.mark.parametrize("site", ["proxy", "follower"], indirect=Tru
 def set_silent(site: Site, is_silent: bool) -> None:
     """Let nothing from the proxy or the follower reach the leader, without an error on any connection."""
     if site.way == "follower":
+        site.cluster.leader().links.is_busy = lambda peer: True  # a frozen node's kernel acknowledges probes
         site.cluster.nodes["node1"].pause() if is_silent else site.cluster.nodes["node1"].resume()
         return
     for end in site.proxy.ends_to("node2"):
