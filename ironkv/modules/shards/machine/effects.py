@@ -37,6 +37,7 @@ from ironkv.resp.replies import OK, Reply
 from ironkv.state.commands.scripting import effects
 from ironkv.state.keyspace.keyspace import Database, Keyspace
 from ironkv.state.slot_ranges import Ranges, bits_of
+from ironkv.state.slots import slot_of
 
 log = logging.getLogger(__name__)
 
@@ -228,11 +229,21 @@ def _import(db: Database, sharding: Sharding, part: Part) -> None:
         # This shard's clock may be behind the source's. Catch up with the time of the freeze, or a key that a
         # client has seen expire at the source would be readable again here.
         keyspace.advance(part.frozen_at_ms)
+        if not state.parts:
+            _forget_pops(db, sharding.move.slots)
         if _store(db, part):
             state = ImportState(state.attempt, state.parts + 1, part.is_last)
         else:
             state = ImportState(attempt_after(state.attempt))
     keyspace.tables.replace(SHARDING, replace(sharding, imported=state))
+
+
+def _forget_pops(db: Database, slots: Ranges) -> None:
+    """Let no pop return from an earlier time in which this shard had the slots: its key may be deleted."""
+    bits = bits_of(slots)
+    for _, key in [*db.keyspace.tables.popped_keys.keys]:
+        if bits >> slot_of(key) & 1:
+            db.forget_pops(key)
 
 
 def _store(db: Database, part: Part) -> bool:

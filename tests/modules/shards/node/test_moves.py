@@ -43,6 +43,15 @@ def test_values_of_all_types_move_with_their_deadlines(shards: Shards, first: Sh
     assert_replicas_agree(shards)
 
 
+def test_pop_cannot_return_once_its_slot_has_been_away(shards: Shards, first: Shard, second: Shard) -> None:
+    """The key may have been deleted at the other shard, and the element would then be invented."""
+    first.ask("RPUSH a token", "BLPOP a 0", "RPUSH b job", "BLPOP b 0")
+    shards.move(str(A), second)
+    shards.move(str(A), first)
+    assert [*first.leader().keyspace.tables.popped_keys.keys] == [(0, b"b")]
+    assert_replicas_agree(shards)
+
+
 def test_bloom_filter_keeps_its_items(shards: Shards, first: Shard, second: Shard) -> None:
     items = " ".join(map(str, range(300)))
     first.ask(f"BF.INSERT a CAPACITY 200 EXPANSION 2000 ITEMS {items}")  # the second layer has 600 kB
