@@ -113,6 +113,8 @@ def read_all(call: Call) -> dict[str, Any]:
     found = read_keys(call)
     for request in TABLE_REQUESTS:
         found[request] = plain(call(*request.encode().split()))
+    if (samples := call(b"CONFIG", b"GET", b"maxmemory-samples")[1]) != b"5":  # set since feature level 8
+        found["maxmemory-samples"] = plain(samples)
     found["user"] = plain(_picked(call(b"ACL", b"GETUSER", b"reader"), *USER_FIELDS))
     found["change feeds"] = plain([_picked(feed, *FEED_FIELDS) for feed in call(b"CHANGEFEED", b"LIST")])
     return found

@@ -101,9 +101,12 @@ JSON.SET split-document $ '{json.dumps(["x" * 1_000] * 300)}'
 BF.MADD filter e1 e2
 BF.INSERT grown-filter CAPACITY 50 ITEMS {repeated("e{}", 600)}
 BF.INSERT split-filter CAPACITY 300000 NONSCALING ITEMS {repeated("e{}", 100)}
+RPUSH emptied job
+PEXPIREAT emptied {FAR_MS + 11}
 COPY hash hash DB 1
 COPY list list DB 15
 COPY stream stream DB 15
+BLPOP emptied 1
 """
 TABLES: Final = f"""
 SCRIPT LOAD "{LOADED_SCRIPT}"
@@ -113,6 +116,7 @@ flags={{'no-writes'}}, callback=function(keys) return redis.call('GET', keys[1])
 ACL SETUSER reader on >secret %R~text &news +@read (~queue:* +lpush)
 CONFIG SET zset-max-listpack-entries 100
 CONFIG SET notify-keyspace-events Kg
+CONFIG SET maxmemory-samples 7 tcp-keepalive 77 search-timeout 7000
 CHANGEFEED CREATE changes PREFIX hash MAXLEN 100 VALUES 1000
 """
 LATER_WRITES: Final = f"""
@@ -150,6 +154,7 @@ INCR number
 LPUSH list queued
 EXEC
 EVAL "redis.call('SADD', KEYS[1], 1, 2, 3) return redis.call('SPOP', KEYS[1])" 1 drawn
+CONFIG SET timeout 600 notify-keyspace-events Kg
 ACL SETUSER writer on >other ~* +@write
 """
 
@@ -286,6 +291,7 @@ def _record(cluster: Cluster, scratch: Path, target: Path) -> Expected:
 def record(scratch: Path, target: Path) -> None:
     settings: dict[str, Any] = {"cluster": {"name": CLUSTER_NAME}, "raft": {"election_timeout_ms": 3_000}}
     settings["server"] = {"users": f"{SETTINGS_USERS}\n{REMOVED_USER}"}
+    settings["limits"] = {"lfu_log_factor": 11}
     with Cluster(settings=settings) as cluster:
         expected = _record(cluster, scratch, target)
     (target / "expected.json").write_bytes(msgspec.json.encode(expected))

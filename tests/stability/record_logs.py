@@ -16,6 +16,8 @@ from ironkv.admin.client.connection import Client, ErrorReply, info
 from ironkv.cli.offline.data_dir import OfflineNode
 from ironkv.modules.shards import client as shards
 from ironkv.modules.shards.state.sharding import SHARDING
+from ironkv.state.tables.feature_level import RETURNED_POPS
+from ironkv.state.tables.large_replies import LARGE_BYTES
 from ironkv.testing import Cluster, Node, ShardedCluster, surroundings, wait_for
 from tests.modules.migration.source_server import PASSWORD, running_source
 from tests.stability import CLUSTER_NAME, FOLDER, number_of
@@ -122,14 +124,24 @@ def migrate(cluster: Cluster, scratch: Path) -> None:
 
 def evict(client: Client) -> None:
     """Let the leader evict a key with a TTL, and then one without."""
-    limit = info(client.call("INFO", "memory"))["maxmemory"]
     for policy, options in (("volatile-random", ["PXAT", FAR_MS]), ("allkeys-random", [])):
         client.call("SET", "evicted", "x", *options)
         client.call("CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", 1)
         with suppress(ErrorReply):
             client.call("SET", "too-much", "x")
         wait_for(lambda: not client.call("EXISTS", "evicted"), "the key is evicted")
-        client.call("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", limit)
+        client.call("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", "1gb")
+
+
+def return_pop(client: Client) -> None:
+    """Act as a proxy whose worker has left during a pop with a large reply."""
+    if int(info(client.call("INFO", "raft")).get("raft_feature_level", 0)) < RETURNED_POPS:
+        return
+    client.call("RPUSH", "returned", "x" * LARGE_BYTES)
+    client.call("PEXPIREAT", "returned", FAR_MS)
+    session, term = client.call("IRONKV", "SESSION-OPEN"), client.call("IRONKV", "LEADER")[0]
+    client.pipeline([("IRONKV", "SESSION-RUN", session, term, 0, 1, 1), ("BLPOP", "returned", 0)])
+    client.call("IRONKV", "SESSION-RETURN", session, 0, 1, "default")
 
 
 def record_commands(version: Version, scratch: Path, target: Path) -> None:
@@ -156,6 +168,8 @@ def record_commands(version: Version, scratch: Path, target: Path) -> None:
             port = cluster.proxy().port if version.is_at_least("0.9.0") else leader.port
             with Client("127.0.0.1", port) as client:  # a proxy opens a session
                 send(client, LATER_WRITES)
+            with leader.connect() as client:
+                return_pop(client)
             note_keys(cluster, target / "commands.json")
         cluster.wait_until_level()
         cluster.kill_all()
@@ -177,6 +191,8 @@ def record_imported(version: Version, scratch: Path, target: Path) -> None:
         cluster.write("SET", "before", "the edit of the users")
         cluster.stop()
         (scratch / "users").write_text("user default on nopass ~* &* +@all\nuser bob on >secret ~* +@read\n")
+        for node in cluster.nodes:
+            node.environment = {**version.environment, "IRONKV_LIMITS_LFU_LOG_FACTOR": "12"}
         cluster.start()
         with cluster.connect_to_leader() as client:
             send(client, INDEX + LATER_WRITES + "IRONKV SESSION-OPEN")

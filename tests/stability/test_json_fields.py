@@ -27,7 +27,7 @@ from tests.support.ports import port_for_a_cluster
 RECORDED: Final = FOLDER / "json_fields.txt"
 LINE_BY_LINE: Final = ("archive run", "dump --keys", "dump --log", "watch")
 """Subcommands that print one JSON document on each line."""
-MAPS: Final = (".addresses", ".bundles", ".change feeds", ".digests", ".directories", ".settings")
+MAPS: Final = (".addresses", ".bundles", ".change feeds", ".digests", ".directories", ".nodes", ".settings")
 """Fields with an object whose names are data, such as the ids of nodes. Those names are not recorded."""
 
 
@@ -85,6 +85,10 @@ def _use_running_nodes(fields: Fields, cluster: Cluster, archive: Path) -> None:
     fields.add("archive verify", archive.as_uri())
     _use_second_archive(fields, port)
     wait_for(lambda: fields.add("queues", *port)["queues"], "the consumer group is listed", 60, pause=1)
+    cluster.write("XADD", "changes", "*", "task", "send")
+    fields.add("queues changes", *port)
+    fields.add("config set", "maxmemory-samples", 7, *port)
+    fields.add("config get", "maxmemory-samples", *port)
     fields.add("members transfer", *port)
     fields.add("members add", "node4", "127.0.0.1", *free_ports(2), "--standby", *port)
     fields.add("members remove", "node4", "--yes", *port)
