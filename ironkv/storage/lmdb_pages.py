@@ -42,14 +42,14 @@ SLICE_BYTES: Final = 1 << 20
 """Bytes after which `check_pages` yields."""
 
 
-class _Layout(NamedTuple):
+class _PageFormat(NamedTuple):
     header: Struct
     origin: int
     """Position in a page from which its offsets count."""
     key_alignment: int
 
 
-_LAYOUTS: Final = (_Layout(Struct("<Q2xHH2x"), 0, 1), _Layout(Struct("<Q10xHH2x"), 24, 2))
+_LAYOUTS: Final = (_PageFormat(Struct("<Q2xHH2x"), 0, 1), _PageFormat(Struct("<Q10xHH2x"), 24, 2))
 """Layouts of LMDB 0.9 and 1.0."""
 _META: Final = Struct("<I20xI44x48s8xQ")
 _TREE: Final = Struct("<32xQQ")

@@ -32,8 +32,8 @@ PLANTS = (
     Plant(
         "passed clients: unsent output is left behind",
         "proxy/client/client_socket.py",
-        " and not self.unsent_bytes and ",
-        " and ",
+        "(self.unsent_bytes or self.is_probing)",
+        "self.is_probing",
         TESTS,
     ),
     Plant(

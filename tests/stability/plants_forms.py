@@ -15,8 +15,8 @@ PLANTS = (
     Plant(
         "recorded forms: a key stays without its last element",
         "state/commands/deletion.py",
-        "    if not value:\n        db.remove(key)",
-        "    if False:\n        db.remove(key)",
+        "    if not value:\n        db.remove(key, is_emptied=True)",
+        "    if False:\n        db.remove(key, is_emptied=True)",
         FORMS,
     ),
     Plant(

@@ -72,14 +72,14 @@ class UsersVote(PeerMessage, tag=47):
     """The sender's `LastAdopted.digests`."""
 
 
-class _Vote(NamedTuple):
+class _NodeUsers(NamedTuple):
     settings: SettingsUsers
     is_saved: bool
     had: tuple[bytes, ...]
 
 
-def _read(vote: UsersVote) -> _Vote:
-    return _Vote(SettingsUsers.from_plain(vote.settings), vote.is_saved, vote.had)
+def _read(vote: UsersVote) -> _NodeUsers:
+    return _NodeUsers(SettingsUsers.from_plain(vote.settings), vote.is_saved, vote.had)
 
 
 class AwaitingRestoredUsers(Gate):
@@ -157,15 +157,15 @@ class EditedUsers(Feature, Observer):
         tables = self.keyspace.tables
         return is_adopted(tables.users, tables.settings_users, settings)
 
-    def _is_left_behind(self, vote: _Vote) -> bool:
+    def _is_left_behind(self, vote: _NodeUsers) -> bool:
         tables = self.keyspace.tables
         return not vote.is_saved and is_left_behind(
             tables.users, tables.settings_users, vote.settings, vote.had
         )
 
     @property
-    def _own_vote(self) -> _Vote:
-        return _Vote(self._accounts.of_settings, self._is_saved, tuple(self._last_adopted.digests))
+    def _own_vote(self) -> _NodeUsers:
+        return _NodeUsers(self._accounts.of_settings, self._is_saved, tuple(self._last_adopted.digests))
 
     def _own_message(self) -> UsersVote:
         settings, is_saved, had = self._own_vote
@@ -221,7 +221,7 @@ class EditedUsers(Feature, Observer):
         # A node that has joined since a restore does not know the restore's id.
         restore_id = max(vote.settings.restore_id for vote in votes.values())
         voters = ballot.voters
-        votes_for = defaultdict[SettingsUsers, list[_Vote]](list)
+        votes_for = defaultdict[SettingsUsers, list[_NodeUsers]](list)
         for node, vote in votes.items():
             if node in voters:
                 wanted = replace(vote.settings, restore_id=restore_id)

@@ -121,7 +121,7 @@ PLANTS = (
     Plant(
         "U2: a deposed leader forwards what the proxy or a follower repeats, too",
         "server/client.py",
-        "return bool(self.origin_node) or any(state.is_proxy for state in self._states.values())",
+        "return bool(self.origin_node) or any(map(_is_proxy, self._states.values()))",
         "return False",
         RETRY_LIMIT,
     ),

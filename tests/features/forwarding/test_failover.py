@@ -364,7 +364,7 @@ def test_only_the_reply_that_is_too_large_is_unknown(make_cluster: Maker) -> Non
     cluster = _boot(make_cluster, max_kept_reply=100)
     client = cluster.nodes["node2"].confirmed_client()
     client.ask("SETRANGE big 100 x")
-    client.send("INCR n", "GETDEL big", "INCR n")
+    client.send("INCR n", "GETSET big y", "INCR n")
     _commit_without_reply(cluster)
     cluster.advance(2_000)
     first, large, last = client.take()
