@@ -188,5 +188,5 @@ def write_block(page: Path, results: Results) -> None:
     lines = [[FAULTS[fault].title, library, *cells(*both)] for (fault, library), both in results.items()]
     text = f"\n{table(['fault', 'library', 'IronKV', 'Redis'], lines)}\n\n"
     before = page.read_text() if page.exists() else ""
-    after, found = BLOCK.subn(lambda _: text, before)
+    after, found = BLOCK.subn(lambda _: text, before, count=1)  # an empty block would match twice
     page.write_text(after if found else before + text)
