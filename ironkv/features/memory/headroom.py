@@ -83,13 +83,17 @@ class WriteHeadroom:
             return 0.0
         return used / limit if used <= limit else FULL + max(used - base, 0) / margin_of(limit)
 
+    def forget_margin(self) -> None:
+        """Decide anew where the margin begins. A follower's data grows regardless of its own limit."""
+        self._limit = None
+
     def _margin_begins(self, used: int) -> int:
         """Update and return `_base`."""
         limit = self._settings.limits.maxmemory
         if limit != self._limit:
             used = self._keyspace.settled_bytes()
         if self._limit is None and used < limit + margin_of(limit) * (NEARLY_EXHAUSTED - FULL):
-            self._base = limit  # workers may have used the margin, and a restart must not grant another one
+            self._base = limit  # workers may have used the margin, and a new leader gets no other
         elif limit != self._limit:
             self._base = max(limit, used)
         else:  # under the same limit, the base only falls

@@ -312,6 +312,19 @@ def test_workers_never_exceed_the_margin_even_after_a_restart(shop):
     assert LIMIT + 0.9 * MARGIN < shop.used < LIMIT + 1.05 * MARGIN
 
 
+def test_a_new_leader_with_a_much_lower_limit_leaves_workers_their_margin(make_shop):
+    shop = make_shop(3, maxmemory=8 * LIMIT)
+    shop.cluster.nodes["node2"].settings.limits.maxmemory = LIMIT // 2
+    shop.cluster.advance(2 * SECOND)
+    queue = RQ()
+    shop.fill(queue, 70)
+    shop.cluster.crash("node1")
+    shop.cluster.elect("node2")
+    shop.connect()
+    assert shop.add(queue)
+    assert [shop.fetch(queue), shop.fetch(queue)] == [True, True]
+
+
 def test_a_limit_below_the_data_leaves_workers_their_margin(make_shop):
     shop = make_shop(maxmemory=8 * LIMIT)
     queue = RQ()
