@@ -266,7 +266,7 @@ def write_block(page: Path, results: Results) -> None:
     ]
     text = f"\n{table(['fault', 'library', 'restarts', 'jobs on IronKV', 'jobs on Redis'], lines)}\n\n"
     before = page.read_text() if page.exists() else ""
-    after, found = BLOCK.subn(lambda _: text, before)
+    after, found = BLOCK.subn(lambda _: text, before, count=1)
     page.write_text(after if found else before + text)
 
 

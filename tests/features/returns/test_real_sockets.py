@@ -42,8 +42,9 @@ WORKER = """
 import select, sys, redis
 url, then = sys.argv[1:]
 connection = redis.from_url(url).connection_pool.get_connection()
-connection.send_command("BLPOP", "first", 0)
-connection.read_response()
+if then != "wait for the first":
+    connection.send_command("BLPOP", "first", 0)
+    connection.read_response()
 print("ready", flush=True)
 while sys.stdin.readline():
     connection.send_command("BLPOP", "jobs", 0)
@@ -231,7 +232,7 @@ def test_large_job_returns_if_its_worker_dies_before_the_end_has_left(ways, way,
 
 @contextlib.contextmanager
 def worker_of_redis_py(ways: Ways, way: str, then: str) -> Iterator[Callable[[], None]]:
-    """Start a worker that has popped before. Yield a function that lets a job arrive there, and kills it."""
+    """Start a worker. Yield a function that lets a job arrive there, and kills it."""
     ways.call("RPUSH", "first", "x")
     words = [sys.executable, "-c", WORKER, ways.urls[way], then]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as worker:
@@ -239,19 +240,20 @@ def worker_of_redis_py(ways: Ways, way: str, then: str) -> Iterator[Callable[[],
         def kill_after_pop() -> None:
             worker.stdin.write(b"\n")
             assert worker.stdout.readline() == b"arrived\n"
+            time.sleep(1)  # nothing shows when the search for the worker's process has ended
             worker.kill()
 
         try:
             assert worker.stdout.readline() == b"ready\n"
-            time.sleep(1)  # nothing shows when the search for the worker's process has ended
             yield kill_after_pop
         finally:
             worker.kill()
 
 
+@pytest.mark.parametrize("then", ["wait", "wait for the first"])
 @pytest.mark.parametrize("way", ["proxy", "follower", "leader", "tls", "unix"])
-def test_job_returns_if_redis_py_is_killed_with_the_reply_unread(ways, way):
-    with worker_of_redis_py(ways, way, "wait") as kill_after_pop:
+def test_job_returns_if_redis_py_is_killed_with_the_reply_unread(ways, way, then):
+    with worker_of_redis_py(ways, way, then) as kill_after_pop:
         kill_after_pop()
     wait_for(lambda: ways.jobs() == [b"a"], "the job is back")
 
