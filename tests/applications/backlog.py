@@ -30,7 +30,7 @@ INTERVAL_S: Final = 0.2
 """Seconds between two calls while the worker runs."""
 IDLE_S: Final = 60
 """Seconds without a finished job after which the rest is given up. Sidekiq retries a job after up to 40 s."""
-BLOCK: Final = re.compile(r"(?<=<!-- measured: backlog -->\n).*?(?=<!-- end -->)", re.DOTALL)
+BLOCK: Final = re.compile(r"(?<=<!-- measured: full-store -->\n).*?(?=<!-- end -->)", re.DOTALL)
 
 
 class Filling(NamedTuple):

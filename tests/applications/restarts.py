@@ -56,7 +56,7 @@ WORK_S: Final = (0.1, 0.3)
 SILENCE_S: Final = 1.5
 """Seconds between the death of a machine and the next jobs."""
 IDLE_S: Final = 15
-BLOCK: Final = re.compile(r"(?<=<!-- measured: restarts -->\n).*?(?=<!-- end -->)", re.DOTALL)
+BLOCK: Final = re.compile(r"(?<=<!-- measured: worker-restarts -->\n).*?(?=<!-- end -->)", re.DOTALL)
 README_ROW: Final = re.compile(r"^\| its worker is killed .*", re.MULTILINE)
 
 

@@ -37,7 +37,7 @@ ONLINE = {
     "migrate": "redis://127.0.0.1:{port} --finish", "archive forget": "s3://bucket/prefix",
     "shards": "", "shards status": "", "shards add": "127.0.0.1:1 -y", "shards rebalance": "-y",
     "shards move": "0 --to s2 -y", "shards remove": "s2 -y", "shards cancel": "1", "watch": "prefix",
-    "queues": "",
+    "queues": "", "config get": "maxmemory", "config set": "maxmemory 1gb",
     "shards check": "", "shards disable": "-y",
 }  # fmt: skip
 """Arguments with which a subcommand gets as far as the node."""

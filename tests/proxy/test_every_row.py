@@ -36,7 +36,7 @@ def test_rows_are_routed_by_the_table_of_the_guide() -> None:
     assert names_with("on_every_shard") == {
         "SCAN", "KEYS", "DBSIZE", "RANDOMKEY", "CHANGEFEED|LIST", "FLUSHDB", "FLUSHALL", "SCRIPT|LOAD",
         "SCRIPT|EXISTS", "SCRIPT|FLUSH", "SCRIPT|KILL", "FUNCTION|KILL", "WAIT", "WAITAOF", "CONFIG|SET",
-        "CLIENT|UNBLOCK",
+        "ACL|SAVE", "CLIENT|UNBLOCK",
     }  # fmt: skip
 
 
