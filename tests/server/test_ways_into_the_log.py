@@ -31,6 +31,8 @@ SUBMITTERS = {
     "server/reads.py": "submits reads, of which only a receipt logs the reply",
     "features/transactions/transactions.py": "submits transactions with their estimate, or for a draft",
     "features/blocking/blocking.py": "submits admitted requests again, with their estimate",
+    "features/returns/leader.py": "never refused: puts back the elements of one pop",
+    "features/management/config.py": "submits an admitted CONFIG SET, charged by its size",
     "features/scripts/scripts.py": "submits read-only scripts, which have no effects",
     "features/memory/eviction.py": "never refused: at most NAMES_BYTES and one key",
     "replication/divergence/comparison.py": "never refused: an empty item",

@@ -170,7 +170,7 @@ class SettingsInEffect(Feature, Observer):
         changes = {key: cluster_values.decoded(key, value) for key, value in sorted(values.items())}
         log.info("settings in effect: %s", ", ".join(f"{key} = {value!r}" for key, value in changes.items()))
         if MAXMEMORY in values:
-            self.settings.has_default_maxmemory = values[MAXMEMORY] is None
+            self.settings.note_source_of_maxmemory(is_default=values[MAXMEMORY] is None)
         if isinstance(clients := changes.get(MAXCLIENTS), int):
             changes[MAXCLIENTS] = allowed = raise_open_files_limit(clients)
             if allowed < clients:

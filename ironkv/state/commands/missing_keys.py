@@ -21,6 +21,7 @@ from ironkv.state.commands.keys.expire import (
     parse_pexpireat,
 )
 from ironkv.state.commands.table import TABLE, Args, Command, noop_when
+from ironkv.state.commands.traits import OwnTrait
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.slots import slot_of
 
@@ -72,8 +73,8 @@ _RULES: Final[dict[str, ReplyRule]] = {
 }
 NAMES: Final = frozenset(_RULES)
 """Names of all commands that this module checks."""
-_DELETIONS: Final = frozenset({"DEL", "UNLINK"})
-"""Commands that keep a popped element from returning, even if the pop has left the key missing."""
+ENDS_RETURNS: Final = OwnTrait("ends_returns")
+"""The command keeps a popped element from returning, even if the pop has left the key missing."""
 
 
 def are_missing(db: Database, keys: Sequence[bytes]) -> bool:
@@ -87,10 +88,11 @@ def are_missing(db: Database, keys: Sequence[bytes]) -> bool:
 def _check(command: Command, reply_to: ReplyRule, db: Database, requests: Sequence[Args]) -> list[Reply]:
     """Return the replies to the leading requests whose keys are missing. This is a `NoopCheck`."""
     is_move = command.fills is not None  # without its source, a move does not look at its destination
+    ends_returns = ENDS_RETURNS in command.own_traits
     replies = []
     for args in requests:
         keys = args[1:2] if command.has_one_key or is_move else command.key_args(args)
-        if not are_missing(db, keys) or (command.name in _DELETIONS and any(map(db.has_pops, keys))):
+        if not are_missing(db, keys) or (ends_returns and any(map(db.has_pops, keys))):
             break
         replies.append(reply_to(args, db.keyspace.now_ms))
     return replies

@@ -38,7 +38,7 @@ PLANTS = (
     Plant(
         "returned pops: the DEL of an emptied key is not logged",
         "state/commands/missing_keys.py",
-        "command.name in _DELETIONS and ",
+        "ends_returns and ",
         "False and ",
         RETURNS,
     ),

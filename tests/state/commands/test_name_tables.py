@@ -25,8 +25,12 @@ TABLES_OF_HANDLERS = [
 ]
 """The remaining tables. Each maps names to functions of its own module, and no other module reads it."""
 
-NO_COMMANDS = {"state/commands/strings/bitfields.py"}
-"""Files whose words are no facts about commands, such as the operations of BITFIELD."""
+NO_COMMANDS = {
+    "state/commands/strings/bitfields.py",
+    "modules/queues/state/claims.py",
+    *(f"modules/queues/state/libraries/{name}.py" for name in ("celery", "rq", "saq", "sidekiq")),
+}
+"""Files whose words are no facts about commands: the operations of BITFIELD, and what a job library sends."""
 
 
 def names_in(node: ast.AST | None) -> list[str]:

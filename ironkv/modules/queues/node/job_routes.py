@@ -17,6 +17,7 @@ from ironkv.modules.queues.state.jobs.decoders import JOBS_MAX, NoDecoder, find_
 from ironkv.modules.queues.state.jobs.job import NotRemovable, Stage
 from ironkv.modules.queues.state.jobs.reader import EDGE_BYTES, STRING_MAX, KeyReader, ReplyTooLong, Shortened
 from ironkv.modules.queues.state.view import Place
+from ironkv.state.commands.table import command_named
 from ironkv.system import clock
 from ironkv.web.data_routes import DataRoute
 from ironkv.web.json_api import DatabaseIndex
@@ -71,7 +72,7 @@ def _with_shortened(reply: Any) -> Any:
 
 async def _read(run: RunCommand, words: list[bytes]) -> Any:
     reply = await run(words)
-    if not reply.complete and words[0] not in (b"SCAN", b"XINFO"):  # these have no key as the second word
+    if not reply.complete and (command := command_named(words[0])) is not None and command.key_args(words):
         reply = await run([b"EVAL_RO", _SHORTEN, b"1", words[1], b"%d" % EDGE_BYTES, words[0], *words[2:]])
     if not reply.complete:
         raise ReplyTooLong

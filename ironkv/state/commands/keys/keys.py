@@ -29,7 +29,7 @@ _TYPE_REPLIES: Final = {name: Status(name) for name in (b"none", *VALUE_TYPES)}
     "DEL",
     -2,
     Route.WRITE,
-    "write @keyspace +deletes +heavy +counts_changes +splits +plain +repeated_by_undo",
+    "write @keyspace +deletes +heavy +counts_changes +splits +plain +repeated_by_undo +ends_returns",
     keys=ALL_KEYS,
     key_flags="RM delete",
 )
@@ -48,7 +48,7 @@ def del_(db: Database, args: Args, now_ms: int) -> Reply:
     "UNLINK",
     -2,
     Route.WRITE,
-    "write fast @keyspace +deletes +counts_changes +splits +plain +repeated_by_undo",
+    "write fast @keyspace +deletes +counts_changes +splits +plain +repeated_by_undo +ends_returns",
     keys=ALL_KEYS,
     key_flags="RM delete",
 )
