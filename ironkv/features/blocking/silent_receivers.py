@@ -1,4 +1,4 @@
-"""Nobody pops for a client whose proxy or follower has fallen silent.
+"""The leader serves no blocked client whose proxy or follower has stopped responding.
 
 If the machine of a worker and its proxy dies, the leader's connections to that proxy stay open for minutes.
 Each job that the leader popped for these workers would be lost. But a proxy polls the leader ten times a

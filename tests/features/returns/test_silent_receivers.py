@@ -1,4 +1,4 @@
-"""Nobody pops for the workers of a proxy or follower that has fallen silent."""
+"""The leader serves no blocked worker whose proxy or follower has stopped responding."""
 
 import pytest
 
