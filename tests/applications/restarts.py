@@ -142,7 +142,8 @@ def run(fault: str, library: str, logs: Path, python: str, *, on_redis: bool, re
     chance = Random(f"{fault} {library}")
     logs.mkdir(parents=True)
     with contextlib.ExitStack() as stack:
-        store = Redis(logs, None) if on_redis else IronKV(logs, None, python)
+        # A Redis that waits for its disk would be an easy opponent, because a worker can leave meanwhile.
+        store = Redis(logs, None, is_durable=False) if on_redis else IronKV(logs, None, python)
         stack.enter_context(store).start()
         client = stack.enter_context(redis.Redis(port=store.port, socket_timeout=60, protocol=2))
         if library == SOCKET_LOOP:

@@ -149,14 +149,20 @@ class IronKV(Store):
 
 
 class Redis(Store):
-    """One Redis server with `appendfsync always`."""
+    """One Redis server with `appendfsync always`, or with `everysec` if it is not `is_durable`."""
+
+    def __init__(
+        self, logs: Path, network: Network | None, limits: Limits = NO_LIMITS, *, is_durable: bool = True
+    ) -> None:
+        super().__init__(logs, network, limits)
+        # With `always`, Redis exits at the first write that finds its disk full.
+        self._fsync = "always" if is_durable and not limits.disk_mb else "everysec"
 
     def _launch(self) -> None:
         words = [*self._with_disk("redis"), REDIS.require().program("server")]
         words += ["--bind", "127.0.0.1", "--port", str(self.port), "--save", ""]
         limits = self._limits
-        # With `always`, Redis exits at the first write that finds its disk full.
-        words += ["--appendonly", "yes", "--appendfsync", "everysec" if limits.disk_mb else "always"]
+        words += ["--appendonly", "yes", "--appendfsync", self._fsync]
         if limits.disk_mb:
             self._shrink_disk(self._directory / "data")
             words += ["--dir", str(self._directory / "data")]
