@@ -104,7 +104,6 @@ class PopDelivery:
         "_call_later",
         "_held",
         "_is_long",
-        "_may_trust_reset",
         "_now",
         "_pop",
         "_receiver",
@@ -125,8 +124,6 @@ class PopDelivery:
         self._call_later = call_later
         self._trusts_reset_s = 0.0
         """Seconds after a reply in which a reset proves that the reply was unread."""
-        self._may_trust_reset = False
-        """Whether that time is above 0, or may become so. The search for the client's process takes time."""
         self._pop: TakenPop | None = None
         self._unsent = 0
         """Bytes of output up to the end of the pop's reply that have not passed `outgoing`."""
@@ -138,10 +135,8 @@ class PopDelivery:
     def examine_peer(self, library: bytes, confirm_program: ConfirmProgram, *, is_unix_socket: bool) -> None:
         """Find out what a reset of this connection proves. `library` is the client's CLIENT SETINFO name."""
         if is_unix_socket:
-            self._may_trust_reset = True
             self._trusts_reset_s = inf
         elif (program := PROGRAM_OF_LIBRARY.get(library.partition(b"(")[0])) is not None:
-            self._may_trust_reset = True
             confirm_program(program, self._trust_prompt_reset)
 
     def _trust_prompt_reset(self) -> None:
@@ -154,7 +149,8 @@ class PopDelivery:
 
     def begin(self, pop: TakenPop, unsent: int) -> None:
         """Follow a pop whose reply ends with the last of the next `unsent` bytes of output."""
-        self.leave_taken()
+        if self._pop is not None:
+            self.leave_taken()
         self._pop = pop
         self._unsent = unsent
         self._is_long = unsent >= LONG_REPLY_BYTES or pop.has_large_reply
@@ -178,7 +174,7 @@ class PopDelivery:
             self._held = [data[1:]]
             self._look_later(self._held, 0.0, 0.0)
             return data[:1]
-        if (self._may_trust_reset or self._is_long) and len(data) == self._unsent:
+        if len(data) == self._unsent:
             self._unsent = 0
             self._sent_at = self._now()
             if self._is_long:
