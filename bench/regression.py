@@ -46,6 +46,9 @@ The read mode is that of most clusters. With "auto", two versions may choose dif
 SLOWDOWN: Final = Path(__file__).with_name("slowdown")
 LEADER: Final = "leader's CPU time"
 MEAN: Final = f"{LEADER}: mean of all workloads"
+BACKLOG: Final = "app:backlog"
+BACKLOG_JOBS: Final = 5_000
+"""Length of that list at the start. The workloads of a pair take fewer jobs, so no pop waits."""
 
 
 class Workload(NamedTuple):
@@ -63,6 +66,7 @@ def _any_application(rng: Random) -> list[Request]:
 
 
 _PLAIN: Final = Workload(_any_application, connections=32, depth=1, operations=64)
+_POPS: Final = _PLAIN._replace(operation=lambda _: [("BRPOP", BACKLOG, 0)])
 WORKLOADS: Final = {
     **{name: Workload(operation) for name, operation in workloads.APPLICATIONS.items()},
     "SET": Workload(workloads.WORKLOADS["SET"], operations=256),
@@ -72,6 +76,9 @@ WORKLOADS: Final = {
     "multiplexed through the proxy": Workload(_any_application, PROXY),
     "through a follower": _PLAIN._replace(way=FOLLOWER),
     "one client": _PLAIN._replace(connections=1, operations=8),
+    "blocking pops": _POPS,
+    "blocking pops through the proxy": _POPS._replace(way=PROXY),
+    "blocking pops of one worker": _POPS._replace(way=PROXY, connections=1, operations=8),
 }
 """Each application alone from multiplexing clients, and a mix of them from the other kinds of clients."""
 DATA: Final = {
@@ -211,6 +218,8 @@ def _cpu_rounds(cluster: Cluster, names: Sequence[str], rng: Random) -> Iterator
         FOLLOWER: _server(follower),
         PROXY: Server(proxy.port, [proxy.child.pid]),
     }
+    with leader.connect(TIMEOUT_S) as client:
+        client.call("LPUSH", BACKLOG, *["j" * 250] * BACKLOG_JOBS)
     with workloads.prepared(leader.port):
         for name in names:
             yield from _workload_rounds(name, entrances, rng)
