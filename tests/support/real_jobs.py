@@ -2,6 +2,7 @@
 
 The program of a shop queues the orders 1041, 1042 and, for an hour later, 1045. Its worker fails at 1041, and
 is killed while 1042 hangs. Then the program queues 1043 and 1044, which wait.
+The proof that the worker lives is made permanent, so that 1042 counts as running however slow a test is.
 """
 
 import os
@@ -10,6 +11,8 @@ import subprocess
 import sys
 from pathlib import Path
 from typing import NamedTuple
+
+import redis
 
 from ironkv.modules.queues.state.view import Place
 from tests.programs import NODE, ROOT, SIDEKIQ
@@ -80,4 +83,13 @@ def run_shop(library: str, port: int) -> None:
             assert b"hanging\n" in worker.stdout, f"the worker of {library} has exited"
         finally:
             os.killpg(worker.pid, signal.SIGKILL)
+    with redis.Redis.from_url(url) as client:
+        for key in client.keys("bull:mail:*:lock"):
+            client.persist(key)
+        for key in client.keys("rq:worker:*"):
+            if client.type(key) == b"hash":
+                client.hset(key, "last_heartbeat", "2100-01-01T00:00:00.0Z")
+                client.persist(key)
+        for process in client.zrange("dramatiq:__heartbeats__", 0, -1):
+            client.zincrby("dramatiq:__heartbeats__", 3_600_000, process)
     subprocess.run(_command(library, "after"), check=True, timeout=PATIENCE_S, **options)

@@ -32,7 +32,7 @@ const facts = (pairs) => make("dl", { class: "fields job" },
 export class JobsPane {
   // `view` is {name, kind, db, stage}. `before` is the pane that was open last, or null.
   constructor(view, mayChange, before) {
-    Object.assign(this, { view, mayChange, queue: null, listing: null, notice: "Loading …", count: COUNTS[0], requests: 0, removed: 0 });
+    Object.assign(this, { view, mayChange, queue: null, listing: null, notice: "Loading …", count: COUNTS[0], requests: 0 });
     // The node lists only the most urgent queues, and this one may drop out while it is open.
     if (before?.queue && this.isFor(before.queue)) this.remembered = before.queue;
   }
@@ -64,7 +64,7 @@ export class JobsPane {
   async load() {
     const request = (this.requests += 1);
     this.notice = "Loading …";
-    const result = await post("/api/jobs", { ...this.request, count: this.count })
+    const result = await post("/api/jobs", { ...this.request, count: this.count, dead_holders: this.queue.dead_holders })
       .then((listing) => ({ listing, loadedAt: Date.now() / 1000 }), (error) => ({ listing: null, notice: `${sentence(error.message)}.` }));
     if (request !== this.requests || this.closed) return;
     Object.assign(this, result).draw();
@@ -88,7 +88,7 @@ export class JobsPane {
         make("p", { class: "soft" }, `The job and its data are deleted${isStream ? " from the stream, for all consumer groups" : ""}. This cannot be undone.`),
       ],
       submit: async () => {
-        await change("/api/jobs/remove", { ...request, handle: job.handle }).then(() => { this.removed += 1; }).finally(() => this.load());
+        await change("/api/jobs/remove", { ...request, handle: job.handle }).finally(() => this.load());
         toast("Job removed");
       },
     });
@@ -112,10 +112,8 @@ export class JobsPane {
     const { jobs, has_more: hasMore, is_complete: isComplete } = this.listing;
     const next = COUNTS.find((each) => each > this.count);
     const order = this.view.stage === "failed" ? "The newest" : "The first";
-    const lacksSome = this.view.stage === "waiting" && !hasMore && typeof this.queue.running === "number" && this.queue.waiting > jobs.length + this.removed;
     return make("div", { class: "foot" },
       make("span", {}, `${hasMore ? `${order} ` : ""}${counted(jobs.length, "job")} at ${clock(this.loadedAt)}`,
-        lacksSome && [" · the jobs of a dead worker also count as waiting, and are listed under ", make("a", { href: jobsAddress(this.view, "running") }, "Running")],
         !isComplete && make("span", { class: "reason" }, " · the search has stopped at its limit, so jobs may be missing")),
       hasMore && next ? make("button", { class: "more", onclick: () => Object.assign(this, { count: next }).load() }, "Show more") : null);
   }

@@ -1,7 +1,7 @@
 """Where `ironkv queues NAME` reads: from a running cluster, or from stored data."""
 
 import argparse
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import Any, NamedTuple
@@ -21,7 +21,7 @@ from ironkv.cli.online.shard_queries import read_cluster
 from ironkv.errors import CommandError
 from ironkv.modules.queues.cli.listing import queues_in
 from ironkv.modules.queues.state.jobs.reader import EDGE_BYTES, STRING_MAX, KeyReader, Shortened
-from ironkv.modules.queues.state.table import JobQueue, QueueTable
+from ironkv.modules.queues.state.table import QueueTable
 from ironkv.modules.queues.state.view import Place
 from ironkv.resp.replies import encode
 from ironkv.state.commands import registry  # noqa: F401  (importing it fills the command table)
@@ -29,10 +29,16 @@ from ironkv.state.commands.table import find
 from ironkv.state.keyspace.keyspace import Keyspace
 
 
+class FoundQueue(NamedTuple):
+    name: str
+    place: Place
+    dead_holders: Sequence[bytes] = ()
+
+
 class JobSource(NamedTuple):
     """One shard, or all stored keys."""
 
-    queues: list[tuple[JobQueue, Place]]
+    queues: list[FoundQueue]
     read: Callable[[int], AbstractContextManager[KeyReader]] | None
     """Function that opens a database; None if the shard cannot be asked."""
     problem: str = ""
@@ -42,7 +48,7 @@ class JobSource(NamedTuple):
 def sources_from(options: argparse.Namespace) -> list[JobSource]:
     if "source" in options:
         keyspace = stored_keyspace(options)
-        queues = [(each.row, each.place) for each in queues_in(keyspace)]
+        queues = [FoundQueue(each.row.name, each.place, each.dead_holders) for each in queues_in(keyspace)]
         return [JobSource(queues, partial(_read_stored, keyspace))]
     access = access_from(options)
     with access.connect() as client:
@@ -83,8 +89,10 @@ def _of_shard(access: Access, shard: str, node: NodeStatus | None) -> JobSource:
         return JobSource([], None, why_no_table(shard, node))
     table = msgspec.json.decode(node.info["queue_table"], type=QueueTable)
     places = msgspec.json.decode(node.info["queue_places"], type=list[Place])
+    dead = msgspec.json.decode(node.info.get("queue_dead_holders", "{}"), type=dict[int, list[bytes]])
+    queues = [FoundQueue(row.name, places[at], dead.get(at, ())) for at, row in enumerate(table.rows)]
     problem = "" if table.is_complete else "the search for queues is still running"
-    return JobSource([*zip(table.rows, places, strict=True)], partial(_read_node, access, node), problem)
+    return JobSource(queues, partial(_read_node, access, node), problem)
 
 
 class _ShorteningClient(Client):

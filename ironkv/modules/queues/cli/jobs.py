@@ -13,7 +13,7 @@ from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.modules.queues.cli.job_sources import JobSource, sources_from
 from ironkv.modules.queues.state.jobs.decoders import DECODERS, JOBS_MAX, NoDecoder, list_jobs
 from ironkv.modules.queues.state.jobs.job import Stage
-from ironkv.modules.queues.state.table import JobQueue, duration
+from ironkv.modules.queues.state.table import duration
 from ironkv.modules.queues.state.view import Place
 from ironkv.resp.quoting import readable
 from ironkv.state.keyspace.keyspace import DATABASES
@@ -36,8 +36,7 @@ class NamedQueue(NamedTuple):
     source: JobSource
     name: str
     place: Place
-    row: JobQueue | None
-    """None for a key that is not in the table of queues."""
+    dead_holders: Sequence[bytes] = ()
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -88,11 +87,11 @@ def check_usage(options: argparse.Namespace) -> None:
 def run(options: argparse.Namespace) -> int:
     """List the jobs, and return the exit status."""
     stage: Stage = getattr(options, "stage", "waiting")
-    source, name, place, row = _find_queue(sources_from(options), options)
+    source, name, place, dead_holders = _find_queue(sources_from(options), options)
     assert source.read is not None
     with source.read(place.db) as reader:
         try:
-            found = list_jobs(reader, place, stage, getattr(options, "count", COUNT))
+            found = list_jobs(reader, place, stage, getattr(options, "count", COUNT), dead_holders)
         except NoDecoder as reason:
             raise Refused(str(reason)) from None
     jobs = [each.document(reader.now_ms) for each in found.jobs]
@@ -108,9 +107,8 @@ def run(options: argparse.Namespace) -> int:
         output.line(f"i there are more {stage} jobs: --count shows up to {JOBS_MAX:,}")
     if not found.is_complete:
         output.line("i the search has stopped at its limit, so jobs may be missing from this list")
-    counted = (row.waiting or 0) if row and row.running is not None and stage == "waiting" else 0
-    if counted > len(jobs) and found.is_complete and not found.has_more:
-        output.line("i the jobs of a dead worker also count as waiting: --running lists these")
+    if stage == "running" and dead_holders:
+        output.line("i a dead worker holds jobs of this queue. They are listed as waiting, without --running")
     return 0
 
 
@@ -118,7 +116,7 @@ def _find_queue(sources: Sequence[JobSource], options: argparse.Namespace) -> Na
     """Return the one queue that the options name. Raises Refused."""
     given = os.fsencode(options.name)
     name = readable(given)
-    queues = [NamedQueue(source, row.name, place, row) for source in sources for row, place in source.queues]
+    queues = [NamedQueue(source, *each) for source in sources for each in source.queues]
     if "db" in options:
         queues = [each for each in queues if each.place.db == options.db]
     if "kind" in options:
@@ -159,7 +157,7 @@ def _plain_keys(sources: Sequence[JobSource], key: bytes, options: argparse.Name
         if kind and getattr(options, "kind", kind) == kind:
             end, words = (b"right", "its tail") if kind == "list" else (b"min", "its lowest score")
             output.note(f"it is not known how workers read this {kind}, so the jobs begin at {words}")
-            return [NamedQueue(source, readable(key), Place(kind, database, key, detail=end), None)]
+            return [NamedQueue(source, readable(key), Place(kind, database, key, detail=end))]
     return []
 
 

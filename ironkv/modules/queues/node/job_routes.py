@@ -46,6 +46,8 @@ class JobsRequest(Struct):
     """From the queue's row."""
     stage: Stage = "waiting"
     count: Annotated[int, Meta(ge=1, le=JOBS_MAX)] = 50
+    dead_holders: frozenset[bytes] = frozenset()
+    """From the queue's row."""
 
 
 class RemovalRequest(Struct):
@@ -107,7 +109,7 @@ async def _in_thread[T](run: RunCommand, work: Callable[[KeyReader], T]) -> T:
 
 async def jobs(run: RunCommand, asked: JobsRequest) -> dict[str, Any]:
     def listed(reader: KeyReader) -> dict[str, Any]:
-        found = list_jobs(reader, asked.place, asked.stage, asked.count)
+        found = list_jobs(reader, asked.place, asked.stage, asked.count, asked.dead_holders)
         documents = [each.document(reader.now_ms) | {"handle": each.handle} for each in found.jobs]
         return {"jobs": documents, "has_more": found.has_more, "is_complete": found.is_complete}
 

@@ -41,6 +41,8 @@ class QueueReports(Feature):
             yield "queue_table", msgspec.json.encode(table).decode()
             # One for each row. With these, `ironkv queues NAME` finds the keys that hold the jobs.
             yield "queue_places", msgspec.json.encode([each.place for each in sampled.queues]).decode()
+            dead = {at: each.dead_holders for at, each in enumerate(sampled.queues) if each.dead_holders}
+            yield "queue_dead_holders", msgspec.json.encode(dead).decode()  # by the index of the row
 
     @reports("health")
     def _summary(self) -> Fields:
@@ -114,7 +116,7 @@ class QueuesPart(ModulePart):
                 "total": len(sampled.queues),
                 "rows": [
                     {**asdict(each.row), "remark": each.row.remark, "history": each.history}
-                    | {"place": each.place, "advice": advice_for(each.row)}
+                    | {"place": each.place, "dead_holders": each.dead_holders, "advice": advice_for(each.row)}
                     for each in sampled.queues[:CONSOLE_MAX]
                 ],
             }

@@ -48,6 +48,8 @@ class TrackedQueue(Struct, array_like=True, gc=False):
     """Count of failures at the last sample of each minute, oldest first."""
     removals: int = 0
     """Changes of the next job while the queue was stuck, with no sign of a worker."""
+    dead_holders: list[bytes] = []
+    """As in `Sample`."""
 
     def growth_bytes_per_s(self) -> int:
         """Return the lower of the backlog's growth rates in the last two periods, or 0."""
@@ -86,6 +88,7 @@ def track(view: View, place: Place, before: TrackedQueue | None) -> TrackedQueue
     new = TrackedQueue(
         place, row, sample.heads, sample.last_taken, now_ms, now_ms, now_ms, [sample.waiting], []
     )
+    new.dead_holders = [*sample.dead_holders]
     row.unmoved_is_minimum = before is None
     if before is not None:
         new.last_taken = sample.last_taken or before.last_taken

@@ -1,6 +1,6 @@
 """Read-only access to the keys of a queue, which leaves no trace in statistics, caches or eviction."""
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, NamedTuple
@@ -16,6 +16,8 @@ QUEUES_MAX: Final = 2_000
 """Maximum queues of a shard. It bounds the time for sorting and sending the table."""
 EDGE_BYTES: Final = 512
 """Bytes at each end of a job that its fingerprint covers. Celery and Sidekiq put a unique id near the end."""
+EVERY_HOLDER: Final = b"*"
+"""In `Sample.dead_holders`, this says that no live worker holds a job of the queue."""
 
 
 class Place(NamedTuple):
@@ -55,6 +57,8 @@ class Sample:
     """Whether a live worker is occupied, and will come back to this queue. Also True if that is unknown."""
     failures: int | None = None
     """A count that rises with each failure, if `failed` does not."""
+    dead_holders: Sequence[bytes] = ()
+    """The `ListedJob.holder` of each taken job that counts as waiting, because its worker is dead."""
 
 
 class OnOtherShard(Exception):

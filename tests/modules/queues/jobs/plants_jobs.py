@@ -7,6 +7,13 @@ TESTS = "tests/modules/queues/jobs"
 
 PLANTS = (
     Plant(
+        "jobs: a dead worker's job is also listed as running",
+        f"{JOBS}/decoders.py",
+        'filterfalse(is_abandoned, found) if stage == "running" else found',
+        "found",
+        (f"{TESTS}/test_agreement.py::test_one_worker_lives_and_one_is_dead",),
+    ),
+    Plant(
         "jobs: a removal deletes the data of a job that a worker has just taken",
         f"{JOBS}/job.py",
         "if redis.call(unpack(first)) == 0 then return 0 end",

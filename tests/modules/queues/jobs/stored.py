@@ -34,8 +34,8 @@ class Keys(Local):
     def reader(self):
         return stored_reader(self.keyspace, self.index)
 
-    def listing(self, place, stage="waiting", count=JOBS_MAX):
-        return list_jobs(self.reader(), place, stage, count)
+    def listing(self, place, stage="waiting", count=JOBS_MAX, dead=()):
+        return list_jobs(self.reader(), place, stage, count, dead)
 
     def jobs(self, place, stage="waiting"):
         return [job.document(self.now_ms) for job in self.listing(place, stage).jobs]

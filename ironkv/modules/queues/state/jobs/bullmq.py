@@ -81,6 +81,7 @@ def running(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
         assert job.entry is not None
         if not reader.call(b"EXISTS", b"%b%b:lock" % (_base(place), job.entry.value)):
             job.note = "stalled: no worker renews its lock"
+        job.holder = job.entry.value
         job.entry = None
         yield job
 

@@ -1,14 +1,14 @@
 """The table of decoders, and the two things that the tools do with it."""
 
-from collections.abc import Callable, Iterator, Mapping
-from itertools import islice
+from collections.abc import Callable, Collection, Iterator, Mapping
+from itertools import filterfalse, islice
 from typing import Final, NamedTuple
 
 from ironkv.modules.queues.state.jobs import arq, bullmq, celery, dramatiq, plain, rq, saq, sidekiq
 from ironkv.modules.queues.state.jobs.job import STAGES, JobRemoval, ListedJob, Stage
 from ironkv.modules.queues.state.jobs.reader import KeyReader
 from ironkv.modules.queues.state.libraries.plain import ENDS
-from ironkv.modules.queues.state.view import Place
+from ironkv.modules.queues.state.view import EVERY_HOLDER, Place
 
 JOBS_MAX: Final = 1_000
 """Maximum jobs of one listing."""
@@ -62,9 +62,24 @@ def _jobs_in(reader: KeyReader, place: Place, stage: Stage) -> Iterator[ListedJo
     return decoder[stage](reader, place)
 
 
-def list_jobs(reader: KeyReader, place: Place, stage: Stage, count: int) -> JobList:
-    """Return the first jobs of a queue in one stage. Raises NoDecoder, and what the reader raises."""
-    jobs = [*islice(_jobs_in(reader, place, stage), count + 1)]
+def list_jobs(reader: KeyReader, place: Place, stage: Stage, count: int, dead: Collection[bytes]) -> JobList:
+    """Return the first jobs of a queue in one stage. Raises NoDecoder, and what the reader raises.
+
+    `dead` is the queue's `dead_holders`. Ordinary reads cannot tell which workers live, because the proof may
+    be a connection. So the listing follows the table, which counts the jobs of these holders as waiting.
+    """
+
+    def is_abandoned(job: ListedJob) -> bool:
+        return EVERY_HOLDER in dead or job.holder in dead
+
+    found = _jobs_in(reader, place, stage)
+    jobs = [*islice(filterfalse(is_abandoned, found) if stage == "running" else found, count + 1)]
+    if stage == "waiting" and dead:
+        # These come first, or a backlog would hide them. They are read last, as that may use up the budget.
+        abandoned = [*islice(filter(is_abandoned, _jobs_in(reader, place, "running")), count + 1)]
+        for job in abandoned:
+            job.note = f"held by a dead worker ({job.note})" if job.note else "held by a dead worker"
+        jobs = abandoned + jobs
     return JobList(jobs[:count], len(jobs) > count, reader.is_complete)
 
 

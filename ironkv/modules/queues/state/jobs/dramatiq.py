@@ -51,6 +51,7 @@ def _held(reader: KeyReader, place: Place, queue: bytes) -> Iterator[ListedJob]:
         for held, data in reader.with_values(ids, b"%b%b.msgs" % (place.prefix, queue)):
             job = _job(held.value, data)
             job.note = f"worker {line(process.value)}"
+            job.holder = process.value
             yield job
 
 

@@ -83,6 +83,8 @@ class ListedJob:
     traceback: str = ""
     note: str = ""
     """What holds the job back, or who has taken it."""
+    holder: bytes = b""
+    """Of a taken job: the worker, lock or execution by which the table judges whether its worker lives."""
     entry: QueueEntry | None = None
     """Where the job was found. None if a worker has it, which would run it even after a removal."""
     plan_removal: Callable[[QueueEntry], JobRemoval] = JobRemoval

@@ -63,6 +63,10 @@ def _registry(reader: KeyReader, place: Place, name: bytes, end: End = "min") ->
 
 
 def waiting(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
+    for entry in reader.elements(b"%bqueue:%b:intermediate" % (place.prefix, place.name), "left"):
+        job = _job(reader, place, entry.value, b"enqueued_at", None)
+        job.note = "fetched, and not started yet"
+        yield job
     for entry in _registry(reader, place, b"queue", "left"):
         yield _job(reader, place, entry.value, b"enqueued_at", entry)
     for limit in reader.members(place.prefix + b"rl-keys"):  # a limit may hold jobs of several queues
@@ -76,9 +80,9 @@ def waiting(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
 def running(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
     for entry in _registry(reader, place, b"wip"):
         job_id = entry.value.rpartition(b":")[0] or entry.value  # the id of the execution follows
-        yield _job(reader, place, job_id, b"started_at", None)
-    for entry in reader.elements(b"%bqueue:%b:intermediate" % (place.prefix, place.name), "left"):
-        yield _job(reader, place, entry.value, b"enqueued_at", None)
+        job = _job(reader, place, job_id, b"started_at", None)
+        job.holder = entry.value
+        yield job
 
 
 def delayed(reader: KeyReader, place: Place) -> Iterator[ListedJob]:

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from ironkv.modules.queues.state.claims import FINISH, SCRIPT, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries.common import WORKERS_MAX, as_number, bytes_behind, prefixes_of
 from ironkv.modules.queues.state.table import End
-from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
+from ironkv.modules.queues.state.view import EVERY_HOLDER, Place, Sample, View, fingerprint
 from ironkv.state.types.packing import PackedValue
 
 
@@ -77,6 +77,8 @@ def sample(view: View, place: Place) -> Sample | None:
     abandoned = length if len(unlocked) == len(active) else len(unlocked)
     sample.running = length - abandoned
     sample.waiting = waiting + due + abandoned
+    if abandoned:
+        sample.dead_holders = unlocked if sample.running else [EVERY_HOLDER]
     sample.last_taken = fingerprint(active)
     # Live workers keep setting `stalled-check`, and then take back the jobs that have lost their locks.
     is_left = abandoned and not view.has(base + b"stalled-check")

@@ -6,7 +6,7 @@ from typing import Final
 
 from ironkv.modules.queues.state.claims import SCRIPT, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries.common import ALIVE_MS, WORKERS_MAX, json_number
-from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
+from ironkv.modules.queues.state.view import EVERY_HOLDER, Place, Sample, View, fingerprint
 
 DELAYED_MAX: Final = 100
 """Maximum delayed jobs of Dramatiq that one sample examines."""
@@ -31,16 +31,19 @@ def _dramatiq_processes(view: View, prefix: bytes) -> tuple[list[bytes], list[by
     return [*beats.members(first, len(beats))], [*beats.members(oldest, first)]
 
 
-def _held_by_live_workers(view: View, prefix: bytes, queue: bytes) -> int:
-    """Return the number of a queue's jobs that live processes hold."""
+def _holders(view: View, prefix: bytes, queue: bytes) -> tuple[int, list[bytes]]:
+    """Return the number of a queue's jobs that live processes hold, and the dead processes that hold some."""
     recent, silent = view.shared(_dramatiq_processes, prefix)
 
     def held_by(process: bytes) -> int:
         return view.length(b"%b__acks__.%b.%b" % (prefix, process, queue), b"set")
 
     delayed = queue.removesuffix(b".DQ") + b".DQ"
-    live = [each for each in silent if held_by(each) and _has_full_prefetch(view, prefix, each, delayed)]
-    return sum(map(held_by, [*recent, *live]))
+    live = [*recent]
+    dead: list[bytes] = []
+    for each in filter(held_by, silent):
+        (live if _has_full_prefetch(view, prefix, each, delayed) else dead).append(each)
+    return sum(map(held_by, live)), dead
 
 
 def _has_full_prefetch(view: View, prefix: bytes, process: bytes, delayed: bytes) -> bool:
@@ -60,7 +63,7 @@ def _has_full_prefetch(view: View, prefix: bytes, process: bytes, delayed: bytes
 def _due_in_dramatiq(view: View, prefix: bytes, queue: bytes) -> list[bytes]:
     """Return those of the oldest delayed jobs that are due, unless a worker is there to fetch them."""
     _, ids = view.next_jobs(prefix + queue, "left", DELAYED_MAX)
-    if not ids or _held_by_live_workers(view, prefix, queue):
+    if not ids or _holders(view, prefix, queue)[0]:
         return []
     jobs = view.fields(prefix + queue + b".msgs")
     return [each for each in ids if 0 < (json_number(b"eta", jobs.get(each) or b"") or 0) < view.now_ms]
@@ -87,12 +90,14 @@ def sample(view: View, place: Place) -> Sample | None:
         sample.job_bytes = view.bytes_each(sample.key) + view.bytes_each(sample.key + b".msgs")
     # A worker's prefetched jobs count as running, because the keys do not tell them apart.
     taken = max(view.length(key + b".msgs", b"hash") - length, 0)
-    held = _held_by_live_workers(view, place.prefix, place.name) if taken or sample.waiting else 0
+    held, dead = _holders(view, place.prefix, place.name) if taken or sample.waiting else (0, [])
     recent, _ = view.shared(_dramatiq_processes, place.prefix)
     sample.is_busy = held > 0
     sample.running = taken if len(recent) >= WORKERS_MAX else min(held, taken)
     abandoned = taken - sample.running
     sample.waiting = length + len(due) + abandoned
+    if abandoned:
+        sample.dead_holders = dead if sample.running else [EVERY_HOLDER]
     # A recent heartbeat may be that of an idle worker, which takes these jobs back at its next maintenance.
     sample.heads = fingerprint(ids), fingerprint(due), int(abandoned > 0 and not recent)
     return sample

@@ -6,7 +6,7 @@ from typing import Final
 
 from ironkv.modules.queues.state.libraries.common import ALIVE_MS, WORKERS_MAX
 from ironkv.modules.queues.state.table import STUCK_S, End
-from ironkv.modules.queues.state.view import QUEUES_MAX, Place, Sample, View, fingerprint
+from ironkv.modules.queues.state.view import EVERY_HOLDER, QUEUES_MAX, Place, Sample, View, fingerprint
 
 TOKENS_MAX: Final = 100
 TOKEN_BYTES: Final = 40
@@ -49,6 +49,7 @@ def sample_stream(view: View, place: Place) -> Sample | None:
         job_bytes=view.bytes_each(place.name) // len(stream.groups) if len(stream.groups) < 100 else 0,
         running=len(group.pending) - abandoned,
         idle=idle,
+        dead_holders=[EVERY_HOLDER] if abandoned else [],
     )
 
 

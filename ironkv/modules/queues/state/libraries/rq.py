@@ -16,7 +16,7 @@ from ironkv.modules.queues.state.libraries.common import (
     prefixes_of,
     shares_of,
 )
-from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
+from ironkv.modules.queues.state.view import EVERY_HOLDER, Place, Sample, View, fingerprint
 from ironkv.resp.replies import NULL_ARRAY
 
 
@@ -42,7 +42,7 @@ def _rate_limited(view: View, prefix: bytes) -> Shares:
     return Shares(sum((each.jobs for each in parts), Counter()), all(each.is_exact for each in parts))
 
 
-def _workers(view: View, place: Place, names: list[bytes]) -> tuple[int, int, int, int]:
+def _workers(view: View, place: Place, names: list[bytes]) -> tuple[set[bytes], int, int, int]:
     """Return the live workers that are busy, the jobs that they can be running, and the other workers.
 
     The last figure is the number of those other workers whose heartbeat is recent.
@@ -53,7 +53,8 @@ def _workers(view: View, place: Place, names: list[bytes]) -> tuple[int, int, in
     # But each worker listens for commands on a channel of its own.
     # A scheduler inherits that subscription, and outlives a worker that is killed.
     has_scheduler = view.has(b"%bscheduler-lock:%b" % (prefix, place.name))
-    busy = jobs = others = recent = 0
+    busy: set[bytes] = set()
+    jobs = others = recent = 0
     for name in names:
         worker = view.fields(name)
         if b"death" in worker:
@@ -70,9 +71,21 @@ def _workers(view: View, place: Place, names: list[bytes]) -> tuple[int, int, in
                 is_recent or prefix + b"pubsub:" + name.removeprefix(prefix + b"worker:") in view.channels
             )
         if is_alive:
-            busy += 1
+            busy.add(name.removeprefix(prefix + b"worker:"))
             jobs += max(view.length(name + b":executions", b"set"), 1)
     return busy, jobs, others, recent
+
+
+def _started_by_others(view: View, place: Place, workers: set[bytes]) -> list[bytes]:
+    """Return the executions of started jobs that belong to none of these workers."""
+    _, executions = view.next_jobs(b"%bwip:%b" % (place.prefix, place.name), "min", WORKERS_MAX)
+
+    def worker_of(execution: bytes) -> bytes | None:
+        job_id = execution.rpartition(b":")[0] or execution
+        name: bytes | None = view.fields(b"%bjob:%b" % (place.prefix, job_id)).get(b"worker_name")
+        return name
+
+    return [each for each in executions if worker_of(each) not in workers]
 
 
 def sample(view: View, place: Place) -> Sample | None:
@@ -106,13 +119,17 @@ def sample(view: View, place: Place) -> Sample | None:
     names = view.members(registry(b"workers"), WORKERS_MAX + 1)
     busy, capacity, others, recent = _workers(view, place, names)
     started, oldest = view.next_jobs(registry(b"wip"), "min")
-    sample.is_busy = busy > 0
+    sample.is_busy = bool(busy)
     sample.running = started
     if len(names) <= WORKERS_MAX:
-        sample.workers = busy + max(recent, min(others, sample.idle or 0))
+        sample.workers = len(busy) + max(recent, min(others, sample.idle or 0))
         sample.running = min(started, capacity)
     abandoned = started - sample.running
     sample.waiting = (sample.waiting or 0) + abandoned + limited.is_exact * limited.jobs[place.name]
+    if abandoned and sample.running:
+        sample.dead_holders = _started_by_others(view, place, busy)[:abandoned]
+    elif abandoned:
+        sample.dead_holders = [EVERY_HOLDER]
     if abandoned and not sample.workers:  # a live worker takes them back at its next cleanup
         sample.heads = fingerprint(ids), fingerprint(oldest)
     return sample

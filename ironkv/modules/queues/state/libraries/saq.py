@@ -6,7 +6,7 @@ from typing import Final
 
 from ironkv.modules.queues.state.claims import FINISH, SCRIPT, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries.common import bytes_behind
-from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
+from ironkv.modules.queues.state.view import EVERY_HOLDER, Place, Sample, View, fingerprint
 from ironkv.resp.replies import NULL_ARRAY
 
 PREFIX: Final = b"saq:"
@@ -41,6 +41,7 @@ def sample(view: View, place: Place) -> Sample | None:
         workers=workers,
         idle=view.blocked(base + b"queued"),
         is_busy=running > 0,
+        dead_holders=[EVERY_HOLDER] if taken > running else [],
     )
     if ids:
         _, (newest,) = view.next_jobs(sample.key, "right")
