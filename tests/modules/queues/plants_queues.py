@@ -6,6 +6,20 @@ WATCH = "tests/modules/queues/test_watch.py"
 
 PLANTS = (
     Plant(
+        "queues: an old binding proves that a worker of Celery was killed",
+        "modules/queues/state/libraries/celery_workers.py",
+        "if bindings <= leftovers or",
+        "if not bindings or",
+        ("tests/modules/queues/test_celery_workers.py",),
+    ),
+    Plant(
+        "queues: a node takes its own subscribers for those of all nodes",
+        "modules/queues/node/watch.py",
+        "None if self.group.settings.redirects else self._patterns",
+        "self._patterns",
+        ("tests/modules/queues/test_celery_workers.py",),
+    ),
+    Plant(
         "queues: a search of many new keys keeps to the budget",
         "modules/queues/node/watch.py",
         "elif self._keys.is_behind():",

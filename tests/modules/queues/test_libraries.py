@@ -37,7 +37,7 @@ def test_celery(server):
             _, taken = client.pipeline([["SELECT", 1], ["HVALS", "unacked"]])
         assert taken
         assert all(each.endswith(b', "", "celery"]') for each in taken)
-    celery.expect("celery", idle=0)
+    celery.expect("celery", idle=0, waiting=4)  # the job that had started was acknowledged
 
 
 def test_rq(server):

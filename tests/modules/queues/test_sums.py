@@ -40,7 +40,7 @@ def celery(queue, **options):
     figures = {"kind": "Celery", "waiting": 8, "running": None}
     environment = {"QUEUE": queue, "OPTIONS": json.dumps(options)}
     name = options.get("global_keyprefix", "") + queue
-    return Case(name, (PYTHON, "celery_options.py"), worker, figures, figures, environment)
+    return Case(name, (PYTHON, "celery_options.py"), worker, figures, figures | {"waiting": 9}, environment)
 
 
 def arq(queue):

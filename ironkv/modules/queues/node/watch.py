@@ -108,6 +108,7 @@ class QueueWatch(Feature):
     def __init__(self, server: Server, blocking: Blocking, counts: SubscriberCounts) -> None:
         super().__init__(server)
         self._channels = counts.subscribers[SubscriptionKind.CHANNEL]
+        self._patterns = counts.subscribers[SubscriptionKind.PATTERN]
         self._waited = WaitedKeys(blocking)
         self._keys = QueueSearch(self.keyspace)
         self._sampled = SampledQueues(0, False, [])
@@ -181,6 +182,7 @@ class QueueWatch(Feature):
         known = {each.place: each for each in self._sampled.queues}
         result = SampledQueues(0, is_complete, [])
         views: dict[int, View] = {}
+        patterns = None if self.group.settings.redirects else self._patterns  # then only those of this node
         places = {**known, **found}
         waited = [each for each in places if each.kind in _WAITED_KINDS]
         counts: Counter[str] = Counter()
@@ -189,7 +191,7 @@ class QueueWatch(Feature):
             yield
             if place.db not in views:
                 views[place.db] = View(
-                    self.keyspace.database(place.db), 0, self._waited.count, self._channels
+                    self.keyspace.database(place.db), 0, self._waited.count, self._channels, patterns
                 )
                 # The libraries come first, so that no key which their samples read appears a second time.
                 views[place.db].unclaimed = {each.name for each in waited if each.db == place.db}

@@ -50,6 +50,8 @@ class TrackedQueue(Struct, array_like=True, gc=False):
     """Changes of the next job while the queue was stuck, with no sign of a worker."""
     dead_holders: list[bytes] = []
     """As in `Sample`."""
+    leftovers: int = 0
+    """The last result of the library's `add_abandoned`."""
 
     def growth_bytes_per_s(self) -> int:
         """Return the lower of the backlog's growth rates in the last two periods, or 0."""
@@ -73,11 +75,13 @@ def period_ends(history: list[int | None]) -> list[int]:
 def track(view: View, place: Place, before: TrackedQueue | None) -> TrackedQueue | None:
     """Sample a queue. Return None if it no longer exists, or if not all of its keys are on this shard."""
     library = LIBRARIES.get(place.kind)  # the last leader may have been of a newer version
+    leftovers = before.leftovers if before else 0
     try:
-        sample = None if library is None else library.sample(view, place)
+        if library is None or (sample := library.sample(view, place)) is None:
+            return None
+        if library.add_abandoned is not None:
+            leftovers = library.add_abandoned(view, place, sample, leftovers)
     except OnOtherShard:
-        sample = None
-    if sample is None:
         return None
     now_ms = view.now_ms
     row = JobQueue(
@@ -88,6 +92,7 @@ def track(view: View, place: Place, before: TrackedQueue | None) -> TrackedQueue
     new = TrackedQueue(
         place, row, sample.heads, sample.last_taken, now_ms, now_ms, now_ms, [sample.waiting], []
     )
+    new.leftovers = leftovers
     new.dead_holders = [*sample.dead_holders]
     row.unmoved_is_minimum = before is None
     if before is not None:

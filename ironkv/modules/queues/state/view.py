@@ -1,6 +1,6 @@
 """Read-only access to the keys of a queue, which leaves no trace in statistics, caches or eviction."""
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence, Sized
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, NamedTuple
@@ -74,10 +74,13 @@ class View:
         now_ms: int,
         blocked_on: Callable[[int, bytes, bytes | None], int] | None,
         channels: Container[bytes] | None = None,
+        patterns: Mapping[bytes, Sized] | None = None,
     ) -> None:
         """`blocked_on(database, key, consumer group)` counts blocked clients. A stopped node passes None."""
         self.channels = channels
         """Pub/Sub channels that have a subscriber at any node; None at a stopped node."""
+        self.patterns = patterns
+        """The subscribers of each Pub/Sub pattern; None unless those of all nodes are known."""
         self.database = database
         self.now_ms = now_ms
         self._blocked_on = blocked_on

@@ -1,4 +1,4 @@
-"""Celery with the options that change its keys. `count` counts the jobs that no worker has taken."""
+"""Celery with the options that change its keys. `count` counts the jobs that no live worker holds."""
 
 import json
 import os
@@ -20,7 +20,9 @@ def hang():
 
 if "count" in sys.argv:
     with app.connection() as connection:
-        print(connection.default_channel.queue_declare(os.environ["QUEUE"]).message_count)
+        channel = connection.default_channel
+        held = 0 if app.control.ping(timeout=10, limit=1) else channel.client.hlen(channel.unacked_key)
+        print(channel.queue_declare(os.environ["QUEUE"]).message_count + held)
 elif __name__ == "__main__":
     for priority in range(10):
         hang.apply_async(priority=priority)

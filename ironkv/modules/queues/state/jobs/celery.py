@@ -5,7 +5,6 @@ countdown waits in the worker, too.
 """
 
 from collections.abc import Iterator
-from fnmatch import fnmatchcase
 from functools import cache, partial
 from operator import attrgetter
 from typing import Any
@@ -14,7 +13,7 @@ from ironkv.modules.queues.state.jobs import payloads
 from ironkv.modules.queues.state.jobs.job import ListedJob
 from ironkv.modules.queues.state.jobs.payloads import TEXT_MAX, decoded, line, record
 from ironkv.modules.queues.state.jobs.reader import KeyReader
-from ironkv.modules.queues.state.libraries.celery import BINDING, lists_of
+from ironkv.modules.queues.state.libraries.celery import BINDING, is_routed, lists_of, routes_to
 from ironkv.modules.queues.state.view import Place
 
 
@@ -67,16 +66,8 @@ def _leads_here(reader: KeyReader, place: Place, exchange: str, routing_key: str
     routed = routing_key.encode("utf-8", "replace")
     if not exchange:
         return routed == place.name
-    for binding in reader.members(place.prefix + BINDING + exchange.encode("utf-8", "replace")):
-        match binding.split(place.detail or b"\x06\x16", 2):
-            case [bound, pattern, place.name] if bound == routed or (pattern and _is_topic(routed, bound)):
-                return True
-    return False
-
-
-def _is_topic(routed: bytes, bound: bytes) -> bool:
-    # The binding has a regular expression, too, but matching that could take any time.
-    return len(bound) + len(routed) < 1_000 and fnmatchcase(routed, bound.replace(b"#", b"*"))
+    bindings = reader.members(place.prefix + BINDING + exchange.encode("utf-8", "replace"))
+    return is_routed(routed, routes_to(place, bindings))
 
 
 def _held(reader: KeyReader, place: Place) -> Iterator[ListedJob]:

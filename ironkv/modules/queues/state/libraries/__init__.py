@@ -23,6 +23,7 @@ from ironkv.modules.queues.state.libraries import (
     arq,
     bullmq,
     celery,
+    celery_workers,
     dramatiq,
     plain,
     rq,
@@ -46,11 +47,14 @@ class QueueLibrary(NamedTuple):
     backlog: Callable[[View, Place], int] | None = None
     results: str = ""
     """The option by which the library keeps fewer finished jobs or results."""
+    add_abandoned: Callable[[View, Place, Sample, int], int] | None = None
+    """Completes a sample if one look cannot prove that workers are dead. It gets its last result, or 0."""
 
 
 LIBRARIES: Final = {
     "Celery": QueueLibrary(
-        celery.sample, celery.find, (celery.BINDING,), b"", celery.claim, celery.backlog, "task_ignore_result"
+        celery.sample, celery.find, (celery.BINDING,), b"", celery.claim, celery.backlog,
+        "task_ignore_result", celery_workers.add_abandoned,
     ),
     "RQ": QueueLibrary(rq.sample, rq.find, (b"queues\n",), b"rq:", rq.claim, rq.backlog, "result_ttl"),
     "Dramatiq": QueueLibrary(

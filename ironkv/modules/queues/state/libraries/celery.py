@@ -1,7 +1,8 @@
 """Celery: a list for each priority. Taken jobs of all queues are in `unacked`, whether they run or not."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from fnmatch import fnmatchcase
 from typing import Final
 
 from ironkv.modules.queues.state.claims import FINISH, PUSHES, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
@@ -38,6 +39,24 @@ def find(view: View, key: bytes) -> Iterator[Place | None]:
         # Each process that receives broadcasts leaves a binding with an id behind, whose list stays empty.
         if name and (not _has_id(name) or any(map(view.has, lists_of(place)))):
             yield place
+
+
+def routes_to(place: Place, bindings: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
+    """Return the routing key and the pattern of those bindings of an exchange that lead to this queue."""
+    parts = (each.split(place.detail or b"\x06\x16", 2) for each in bindings)
+    return [(each[0], each[1]) for each in parts if each[2:] == [place.name]]
+
+
+def is_routed(routing_key: bytes, routes: Iterable[tuple[bytes, bytes]]) -> bool:
+    """Return whether kombu delivers a message with this routing key on one of these routes."""
+    return any(
+        bound == routing_key or (pattern and _is_topic(routing_key, bound)) for bound, pattern in routes
+    )
+
+
+def _is_topic(routed: bytes, bound: bytes) -> bool:
+    # The binding has a regular expression, too, but matching that could take any time.
+    return len(bound) + len(routed) < 1_000 and fnmatchcase(routed, bound.replace(b"#", b"*"))
 
 
 def _last_taken_by_celery(view: View, prefix: bytes) -> dict[bytes, int]:

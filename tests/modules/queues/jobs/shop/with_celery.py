@@ -5,6 +5,7 @@ from celery import Celery
 
 app = Celery("with_celery", broker=orders.URL)
 app.conf.update(task_default_queue="mail", task_acks_late=True, worker_redirect_stdouts=False)
+app.conf.worker_enable_remote_control = False  # so nothing proves that the worker was killed
 send_receipt = app.task(name="orders.send_receipt")(orders.send_receipt)
 
 match sys.argv[1]:
