@@ -169,7 +169,7 @@ def _writes(node: NodeStatus) -> Iterator[Finding]:
         else:
             advice = f"Free up space on its disk, or delete keys. {FULL_DISK_GUIDE}"
         if "map size" not in reason and not node.journal_waits:
-            advice = _workers_first(node) + advice
+            advice = _workers_first(node, advice)
         yield trouble("writes", f"{node.id} refuses commands that add data: {reason}. {advice}")
     elif node.journal_waits:
         yield trouble("writes", f"{node.id}: a write is waiting for disk space. Free up space on its disk")
@@ -181,10 +181,12 @@ def _writes(node: NodeStatus) -> Iterator[Finding]:
         )
 
 
-def _workers_first(node: NodeStatus) -> str:
-    """Return the advice that comes before deleting keys if jobs take much of a node's space."""
-    queue = node.info.get("queues_longest")
-    return f"Start workers for the queue {queue}: they can drain even a full node. Or else: " if queue else ""
+def _workers_first(node: NodeStatus, advice: str) -> str:
+    """Return the advice about a full node. It begins with the workers if jobs take much of the space."""
+    if not (queue := node.info.get("queues_longest")):
+        return advice
+    otherwise = advice[0].lower() + advice[1:]
+    return f"Start workers for the queue {queue}: they can drain even a full node. Otherwise {otherwise}"
 
 
 def _maxmemory(node: NodeStatus) -> Iterator[Finding]:
@@ -199,8 +201,7 @@ def _maxmemory(node: NodeStatus) -> Iterator[Finding]:
         yield warning(
             "memory",
             f"{node.id} has {size(used)} of data. As leader, it refuses writes once it reaches its "
-            f"maxmemory of {size(limit)}. {_workers_first(node)}Delete keys, "
-            f"or {RAISE_MAXMEMORY}",
+            f"maxmemory of {size(limit)}. {_workers_first(node, f'Delete keys, or {RAISE_MAXMEMORY}')}",
         )
 
 

@@ -21,10 +21,10 @@ from ironkv.modules.queues.state.table import QueueTable, urgency
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog = (
-        "The queues of Celery, RQ, Dramatiq, BullMQ and Sidekiq are found by their keys, and so are consumer "
-        "groups. Other lists and sorted sets appear once workers have waited for them. A dash stands for a "
-        "figure that the library does not store. The exit status is 0 even if a queue is stuck, and 1 if a "
-        "shard cannot be asked.\n\n" + jobs.EPILOG
+        "The queues of Celery, RQ, Dramatiq, BullMQ, Sidekiq, arq, SAQ and Taskiq are found by their keys, "
+        "and so are consumer groups. Other lists and sorted sets appear once workers have waited for them. "
+        "A dash stands for a figure that the library does not store. The exit status is 0 even if a queue is "
+        "stuck, and 1 if a shard cannot be asked.\n\n" + jobs.EPILOG
     )
     jobs.add_arguments(parser)
     arguments.add_json(parser)

@@ -58,7 +58,8 @@ def _jobs_in(reader: KeyReader, place: Place, stage: Stage) -> Iterator[ListedJo
     if decoder is None or (plain.in_collection in decoder.values() and place.detail not in ENDS):
         raise NoDecoder(f"this version of IronKV cannot show the jobs of this {place.kind} queue")
     if stage not in decoder:
-        raise NoDecoder(f"this {place.kind} queue keeps no {stage} jobs")
+        instead = ": look for their errors in the workers' logs" if stage == "failed" else ""
+        raise NoDecoder(f"this {place.kind} queue keeps no {stage} jobs{instead}")
     return decoder[stage](reader, place)
 
 
