@@ -215,7 +215,8 @@ class Client(ReplyReader):
         try:
             self.call("AUTH", *([user] if user else []), password)
         except ErrorReply as error:
-            if error.code != "ERR":  # "ERR AUTH …": no password is set, so none is needed
+            # "ERR AUTH …": no password is set, so none is needed. Old versions of Redis have other words.
+            if error.code != "ERR" or "max number of clients" in str(error):
                 raise
 
     def pipeline(self, commands: Sequence[Sequence[Argument]]) -> list[Reply]:

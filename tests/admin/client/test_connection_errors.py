@@ -11,7 +11,7 @@ import pytest
 import trustme
 
 from ironkv.admin.client.access import Access, Unreachable
-from ironkv.admin.client.connection import Client
+from ironkv.admin.client.connection import Client, ErrorReply
 
 
 @pytest.mark.system
@@ -28,6 +28,15 @@ def test_a_certificate_for_another_name_is_reported_in_plain_words() -> None:
             Access(*listener.getsockname(), context=of_client, checks_name=True).connect()
         with contextlib.suppress(OSError):
             accepted.result().close()
+
+
+def test_a_login_at_a_full_node_reports_maxclients() -> None:
+    def replying(reply: bytes) -> Client:
+        return Client("", 0, connected=mock.Mock(recv=mock.Mock(return_value=reply)))
+
+    replying(b"-ERR AUTH <password> called without any password configured\r\n").authenticate("secret")
+    with pytest.raises(ErrorReply, match="max number of clients reached"):
+        replying(b"-ERR max number of clients reached\r\n").authenticate("secret")
 
 
 @pytest.mark.system
