@@ -86,7 +86,7 @@ def test_copy_for_staging(tmp_path: Path) -> None:
     file = tmp_path / "backup"
     users = {"server": {"users": "admin on >production ~* &* +@all"}}
     with Server(parent=tmp_path, settings=users) as production, production.connect() as client:
-        client.call("MSET", "order:1", "a", "session:1", "b", "token:1", "c")
+        client.call("MSET", "order:1", "a", "session:1", "b" * (3 << 20), "token:1", "c")
         client.call("ACL", "SETUSER", "own", "on", ">production")
         assert ironkv("backup", file, "-p", production.port).status == 0
 
@@ -102,6 +102,13 @@ def test_copy_for_staging(tmp_path: Path) -> None:
         assert (ran.status, ran.err.count("matches no key"), "'typo:*'" in ran.err) == (0, 1, True)
         with staging.connect() as client:
             assert client.call("KEYS", "*") == [b"order:1"]
+            client.call("CONFIG", "SET", "maxmemory", "2mb")  # too little for the session
+
+        flush = ("import", file, "-p", staging.port, "--flush", "--exclude=session:*", "--exclude=typo:*")
+        ran = ironkv(*flush)
+        assert ("use --yes" in ran.err, "'typo:*' matches no key" in ran.err) == (True, True), ran.err
+        ran = ironkv(*flush, "--yes")
+        assert (ran.status, ran.err.count("matches no key"), "2 keys written" in ran.out) == (0, 1, True), ran
 
         staging.stop()
         staging.data_dir.rename(tmp_path / "former")

@@ -8,7 +8,7 @@ send the keys. The state of an archive must be replayed, so all of it is in memo
 
 import argparse
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Final
 
@@ -34,6 +34,7 @@ from ironkv.modules.migration.cli.export_rdb import deletions_of, items, marks_o
 from ironkv.modules.migration.cli.import_target import longest_argument, run_batch, run_command
 from ironkv.modules.search.state.indexes import INDEXES
 from ironkv.modules.shards.state.sharding import SHARDING
+from ironkv.state.commands.patterns import matcher
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.keyspace.size_count import ACCESS_BYTES, EMPTY_BYTES
 from ironkv.state.rdb import payload
@@ -53,6 +54,26 @@ LARGE_BYTES: Final = 256 << 10
 ARGUMENT_LIMITS: Final = ("proto-max-bulk-len", "client-query-buffer-limit")
 
 
+class Exclusions:
+    """The patterns of `--exclude`."""
+
+    def __init__(self, patterns: Sequence[str]) -> None:
+        self._matchers = {each: matcher(each.encode("utf-8", "surrogateescape")) for each in patterns}
+        self._used: set[str] = set()
+
+    def excludes(self, key: bytes) -> bool:
+        """Return whether a key is left out, and note the patterns that match it."""
+        matching = [pattern for pattern, matches in self._matchers.items() if matches(key)]
+        self._used.update(matching)
+        return bool(matching)
+
+    def warn_of_unused(self) -> None:
+        """Name each pattern that has matched no key. A mistyped one would let private data into a copy."""
+        for pattern in self._matchers:
+            if pattern not in self._used:
+                warn(f"--exclude {pattern!r} matches no key")
+
+
 class BackupReading(RdbExtras, ABC):
     """Contents of a backup file or of an archive, which the subclasses provide as a series of keyspaces."""
 
@@ -61,10 +82,12 @@ class BackupReading(RdbExtras, ABC):
     stored_bytes: int
     """Size of the data in a snapshot."""
 
-    def __init__(self, name: object, *, measures: bool) -> None:
-        """`measures` is for `prepare_flush`. Without it, the sizes stay 0, and `keys` is an upper bound."""
+    def __init__(self, name: object, options: argparse.Namespace) -> None:
+        """Only `--flush` needs measurements. Without it, the sizes stay 0, and `keys` is an upper bound."""
         super().__init__()
-        self._measures = measures
+        self._measures = options.flush
+        self.exclusions = Exclusions(options.exclude)
+        """Keys that the measurements leave out. `stored_bytes` still includes them."""
         self.name = name
         self.offset = 0
         """Number of bytes from which the keys were read so far."""
@@ -83,10 +106,14 @@ class BackupReading(RdbExtras, ABC):
     def _measure(self, part: Keyspace) -> None:
         self.memory_bytes += part.settled_bytes() - EMPTY_BYTES
         for item in items(part):
+            key_bytes = part.database(item.db).bytes_of_key(item.key)
+            if self.exclusions.excludes(item.key):
+                self.memory_bytes -= key_bytes
+                continue
             self.keys += 1
             if type(item.value) is JsonDocument:
                 self.largest_document = max(self.largest_document, item.value.size)
-            if part.database(item.db).bytes_of_key(item.key) >= LARGE_BYTES:
+            if key_bytes >= LARGE_BYTES:
                 self.longest_argument = max(self.longest_argument, longest_argument(item))
 
     def _take(self, part: Keyspace) -> None:
@@ -118,9 +145,9 @@ class BackupReading(RdbExtras, ABC):
 class FileReading(BackupReading):
     """Contents of a backup file, of which only a part is in memory at a time."""
 
-    def __init__(self, source: BackupSource, report: Report, *, measures: bool) -> None:
+    def __init__(self, source: BackupSource, options: argparse.Namespace, report: Report) -> None:
         """Verify the whole file, and read all but the keys. Raises FatalError, Refused, OSError."""
-        super().__init__(source.path, measures=measures)
+        super().__init__(source.path, options)
         self._source = source
         self.origin = f"that the cluster {source.header.cluster} had at {utc_time(source.header.made_ms)}"
         self.stored_bytes = source.size
@@ -140,7 +167,7 @@ class ArchiveReading(BackupReading):
 
     def __init__(self, url: str, options: argparse.Namespace, report: Report) -> None:
         """Replay the archive. Raises FatalError, Refused, OSError."""
-        super().__init__(url, measures=options.flush)
+        super().__init__(url, options)
         with ArchiveSource(url, options.identity, options.at, options.history) as source:
             index = source.chosen_index(options.at, certain=True)
             self._undone = undone = replay_without(source, options.without, index, report, options.at)
@@ -191,6 +218,7 @@ def prepare_flush(cluster: ClusterClient, backup: BackupReading, options: argpar
     if backup.catalog.definitions:
         warn("the keys fit, but the search indexes need further memory, which the tool cannot estimate")
     keys = (leader_of(nodes) or max(nodes, key=lambda node: node.keys)).keys
+    backup.exclusions.warn_of_unused()
     note("the restore is not atomic: stop all clients first, or they will see and change incomplete data")
     confirm(
         options,

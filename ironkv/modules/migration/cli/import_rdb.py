@@ -177,7 +177,7 @@ def _opened(options: argparse.Namespace, skipped: Skipped, report: Report) -> It
             if options.into:
                 raise WrongUsage("--into needs a file of Redis: use `ironkv restore` for a backup")
             backup = BackupSource(stream, path or Path("standard input"), options.identity)
-            yield FileReading(backup, report, measures=options.flush)
+            yield FileReading(backup, options, report)
             return
         if path is not None and is_file(path):
             report("checking the file", None)
@@ -209,15 +209,12 @@ def _selected(
     """Yield the keys that the options select, and show the progress. `keys` returns how many are in."""
     size = options.file.stat().st_size if isinstance(options.file, Path) else 0
     matches = None if options.keys is None else matcher(options.keys.encode("utf-8", "surrogateescape"))
-    exclusions = [matcher(pattern.encode("utf-8", "surrogateescape")) for pattern in options.exclude]
-    unused = dict(zip(options.exclude, exclusions, strict=True))
+    exclusions = backup_import.Exclusions(options.exclude)
     has_match = False
     for number, item in enumerate(items):
         if options.db in (None, item.db) and (matches is None or matches(item.key)):
             has_match = True
-            if any(excludes(item.key) for excludes in exclusions):
-                unused = {pattern: excludes for pattern, excludes in unused.items() if not excludes(item.key)}
-            else:
+            if not exclusions.excludes(item.key):
                 yield item
         if number % BATCH_KEYS == 0:
             share: float | None
@@ -228,8 +225,8 @@ def _selected(
             report(f"importing: {keys():,} keys", share)
     if _is_partial(options) and not has_match:
         output.warn("no key of the file matches the --keys or --db that you gave, so no key was imported")
-    for pattern in unused:  # a mistyped pattern would let private data into a copy
-        output.warn(f"--exclude {pattern!r} matches no key")
+    if not options.flush:  # `prepare_flush` has warned before its question
+        exclusions.warn_of_unused()
 
 
 def _check_whole(contents: Contents) -> None:
