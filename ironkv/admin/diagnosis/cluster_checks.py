@@ -137,7 +137,8 @@ def _why_no_answer(node: NodeStatus) -> str:
     why = node.why.rstrip(".")
     if node.rejects_login:
         return (
-            f"{node.id} is running, but rejects the login that other nodes accept: {why}. Give all nodes the same "
+            f"{node.id} is running, but rejects the login that other nodes accept: {why}. If a node "
+            "overrides requirepass, restart it without the override. Otherwise give all nodes the same "
             "server.requirepass"
         )
     return (

@@ -113,8 +113,9 @@ def _outdated_settings(there: Sequence[NodeStatus]) -> Iterator[Finding]:
         yield advice(
             "users",
             f"the settings of {', '.join(differing)} have other passwords or rules than the cluster for "
-            f"these users: {', '.join(users)}. That is normal after ACL SETUSER, and the cluster's users "
-            "are in effect. A restore would apply the settings to the users that these name",
+            f"these users: {', '.join(users)}. That is normal after ACL SETUSER or DELUSER, and until all "
+            "nodes have restarted with an edit. The cluster's users are in effect, but a restore would "
+            "apply the users of the settings",
         )
 
 
@@ -138,7 +139,8 @@ def _unstored_users(there: Sequence[NodeStatus]) -> Iterator[Finding]:
             yield warning(
                 "users",
                 f"{node.id}: its settings have other users than those that the cluster last took from most "
-                "nodes, and have no effect. Restart all nodes with the same users, or send ACL SAVE",
+                "nodes, and have no effect. Restart all nodes with the same users. If you use an aclfile, "
+                "ACL SAVE can overwrite it with the cluster's users instead",
             )
         # A node that has started empty does not know yet whether the cluster has users.
         if "users_only_in_file" in node.info and not (node.loading or node.is_recovering):

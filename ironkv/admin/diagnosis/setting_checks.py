@@ -64,7 +64,8 @@ def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
             yield report(
                 "settings",
                 f"{node.id} follows the cluster, although its files have another {', '.join(keys.split())}. "
-                "An edit takes effect once most nodes have restarted with it. Give all nodes the same files",
+                "Give all nodes the same files, and restart those that still run with old ones. An edit "
+                "takes effect once most nodes have restarted with it",
             )
 
 
