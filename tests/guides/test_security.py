@@ -6,7 +6,7 @@ import shlex
 import ssl
 import textwrap
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -190,6 +190,27 @@ def test_users_limits_and_the_audit_log_are_set_up(tmp_path: Path, stack: ExitSt
     ]
     assert sum("SETUSER" in json.loads(line).get("command", "") for line in lines) == 3
     deployment.finish()
+
+
+def test_a_new_user_in_the_files_ends_a_lockout(tmp_path: Path, stack: ExitStack) -> None:
+    line = Section("security.md", "If no administrator can log in", tmp_path).block("text").strip()
+    cluster = stack.enter_context(Cluster(parent=tmp_path, settings=CALM))
+    with cluster.wait_for_leader().connect() as client:
+        client.call("ACL", "SETUSER", "default", "off")
+    for node in cluster.nodes:
+        node.stop()
+        configure(node, {"server": {"users": line}})
+        node.start()
+
+    def enables_default() -> bool:
+        with suppress(OSError, ErrorReply), Client("127.0.0.1", cluster.nodes[0].port) as client:
+            client.authenticate("a-long-random-password", "rescue")
+            return client.call("ACL", "SETUSER", "default", "on") == "OK"
+        return False
+
+    wait_for(enables_default, "the new user may change users")
+    with cluster.wait_for_leader().connect() as client:
+        assert client.call("SET", "k", "v") == "OK"
 
 
 @pytest.mark.nightly
