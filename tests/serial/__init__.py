@@ -20,6 +20,7 @@ not have. The exceptions are the JSON and BF commands, which have models in Lua.
     grammar     random commands, sound and odd
     operations  what a client has sent, and what it was told
     workload    pipelines, transactions, WATCH and scripts, made so that the log can be matched with them
+    jobs        the requests of a job queue on a full node, of which the refused ones must leave no trace
     matching    the place of each write in the log
     replay      the run on Redis, and the verdict
     migration   the model of IRONKV FOLLOW, which Redis cannot replay

@@ -48,9 +48,12 @@ class Logged:
         )
 
 
-def match(entries: Iterable[Entry], operations: list[Operation]) -> list[tuple[int, Logged]]:
-    """Return the items of the log with their databases. Raises Violation for a write that nobody has sent."""
-    log = list(_items(entries))
+def match(entries: Iterable[Entry], operations: list[Operation], since: int = 0) -> list[tuple[int, Logged]]:
+    """Return the items after the entry `since`, with their databases.
+
+    Raises Violation for a write that nobody has sent.
+    """
+    log = [(database, each) for database, each in _items(entries) if each.index > since]
     by_mark = {each.mark: each for each in operations if each.kind is Kind.MARKED}
     sent: defaultdict[Words, list[Operation]] = defaultdict(list)
     for operation in operations:
@@ -138,7 +141,7 @@ def _is_foreign(item: list[Any]) -> bool:
 
 def _match_mark(logged: Logged, by_mark: dict[bytes, Operation]) -> None:
     commands = [each for each in logged.item[-1] if isinstance(each, list)]
-    marks = [each[2] for each in commands if each[:2] == [b"SET", MARK_KEY]]
+    marks = [each[2] for each in commands if each[:2] in ([b"SET", MARK_KEY], [b"HDEL", MARK_KEY])]
     if not marks:
         must(all(map(_is_foreign, commands)), f"entry {logged.index} has writes of nobody: {logged.item}")
         return

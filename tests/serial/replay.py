@@ -105,13 +105,14 @@ class Redis:
         self._socket.close()
 
 
-def judge(path: Path, entries: Iterable[Entry], operations: list[Operation]) -> int:
+def judge(path: Path, entries: Iterable[Entry], operations: list[Operation], since: int = 0) -> int:
     """Check all replies with the Redis on the unix socket `path`, and return how many were compared.
 
-    `entries` is the whole committed log. Raises Violation.
+    `entries` is the whole committed log. With `since`, the replay begins after that entry, at which the
+    cluster must have had no keys. Raises Violation.
     """
     with contextlib.ExitStack() as stack:
-        return Replay(path, stack, match(entries, operations), operations).judge()
+        return Replay(path, stack, match(entries, operations, since), operations).judge()
 
 
 class Replay:

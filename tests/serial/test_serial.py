@@ -17,6 +17,7 @@ from ironkv.state.machine import entry_codec
 from tests.programs import REDIS
 from tests.serial import filters, real_nodes, replay, server
 from tests.serial.grammar import FAR_MS, ITEMS, LONG_S, ODD, Grammar, templates
+from tests.serial.jobs import JobOperations
 from tests.serial.operations import Kind, Operation, Session
 from tests.serial.workload import writes
 from tests.sim.checks import Violation
@@ -24,6 +25,9 @@ from tests.state.commands.wire import ErrorReply
 
 UNKNOWN = ErrorReply("UNKNOWN the leader has changed")
 REFUSED = ErrorReply("NOTLEADER not leader")
+OOM = ErrorReply("OOM command not allowed: the memory is nearly full")
+PUSH = [b"LPUSH", b"queue", b"second"]
+FETCH = [b"BRPOP", b"queue", b"1"]
 
 
 @pytest.fixture(scope="module")
@@ -128,6 +132,43 @@ def test_what_one_redis_could_not_do_is_rejected(
 ) -> None:
     with pytest.raises(Violation, match=complaint):
         judge(redis, log, *history)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("complaint", "commands", "replies", "item"),
+    [
+        ("nobody may expect", [PUSH], [OOM], PUSH),
+        (
+            "has a refused write",
+            [PUSH, PUSH],
+            [b"OK", OOM, OOM, b"QUEUED", ErrorReply("EXECABORT Transaction discarded")],
+            [b"EXEC", 0, [PUSH, PUSH, [b"HDEL", b"mark", b"3"]]],
+        ),
+        ("no client got it", [FETCH], [None], FETCH),
+    ],
+    ids=["a refused job", "a refused transaction", "a fetch that is held back"],
+)
+def test_a_request_that_a_full_node_turns_down_must_change_nothing(
+    redis: Path, complaint: str, commands: list[Any], replies: list[Any], item: list[Any]
+) -> None:
+    jobs = JobOperations()
+    session = Session("client", 0, 2)
+    first = [b"LPUSH", b"queue", b"first"]
+    jobs.answered(jobs.begin(session, [first]), [1])
+    jobs.answered(jobs.begin(session, commands), replies)
+
+    def judge_after_flush(*items: list[Any]) -> None:
+        logged = enumerate([[b"FLUSHALL"], *items], 1)
+        entries = [
+            Entry(at, 1, EntryKind.BATCH, entry_codec.encode(1_800_000_000_000, [each]))
+            for at, each in logged
+        ]
+        replay.judge(redis, entries, jobs.operations, since=1)
+
+    judge_after_flush(first)
+    with pytest.raises(Violation, match=complaint):
+        judge_after_flush(first, item)
 
 
 @pytest.mark.system
