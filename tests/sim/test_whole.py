@@ -12,8 +12,9 @@ import pytest
 from ironkv.errors import UNKNOWN
 from ironkv.features.tracking.tracked_client import TrackedClient
 from tests.programs import REDIS
+from tests.serial import server
 from tests.sim.checks import Violation
-from tests.sim.whole import knobs, liveness, lost_disks, retrying_clients, scenes, seeds, troubles
+from tests.sim.whole import backlog, knobs, liveness, lost_disks, retrying_clients, scenes, seeds, troubles
 from tests.sim.whole.bystanders import AS_GUEST, WITH_KEYS, WITHOUT_KEYS, requests_of
 from tests.sim.whole.callers import Caller, Request
 from tests.sim.whole.clients import Client
@@ -140,6 +141,22 @@ def test_nodes_wait_after_the_loss_of_their_disks(seed: int, has_survivor: bool)
                 cluster.proxies.proxy.start()
             cluster.world.run_until(2500)
             lost_disks.run(cluster, cluster.chance, has_survivor)
+
+
+@pytest.mark.slow
+@pytest.mark.system
+@pytest.mark.parametrize("seed", [409, 421], ids=["followers forward", "followers reject"])
+def test_a_backlog_drains_through_failovers(seed: int) -> None:
+    with place() as path, server.running(REDIS.require()) as redis:
+        cluster = Cluster(seed, path, redis=redis)
+        with cluster._applied():
+            cluster._calm()
+            cluster.world.run_until(2500)
+            backlog.Backlog(cluster, cluster.knobs.chance("backlog")).run()
+    assert {*+cluster.backlog_counts} >= {
+        "new jobs refused", "sessions refused", "writes of workers in the margin", "failovers",
+        "replies equal to Redis's",
+    }  # fmt: skip
 
 
 def test_a_paused_node_accepts_a_connection_before_it_reads_from_it(calm: Cluster) -> None:

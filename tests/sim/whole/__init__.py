@@ -18,6 +18,7 @@ simulated:
     slowness    the faults of that phase in which all disks or all links are slow
     retrying_clients  the fault of that phase in which the disks hang, while clients time out and retry
     lost_disks      the fault of that phase in which all members lose their disks
+    backlog         the form of that phase in which a job queue fills the memory, and drains through failovers
     founding        the command that founds the cluster, and its late repetitions
     tcp         the connections of that phase, on which the real links of the nodes run
     troubles    the faults in one run, and their rates

@@ -53,6 +53,8 @@ class Tally:
     """Number of runs in which two mechanisms were active at once."""
     waits: Counter[str] = field(default_factory=Counter)
     """Waits that the proxy's clients have entered, by name."""
+    backlog: Counter[str] = field(default_factory=Counter)
+    """What has happened while a job queue filled the memory."""
 
     def __add__(self, other: Tally) -> Tally:
         return Tally(*(a + b for a, b in zip(vars(self).values(), vars(other).values(), strict=True)))
@@ -83,6 +85,7 @@ def one(seed: int, redis: Path | None, *, finds_pairs: bool) -> tuple[int, str |
         run.feeds.trials if run.feeds else Counter(),
         Counter(run.pairs),
         run.waits,
+        run.backlog_counts,
     )
     return seed, None, tally
 
@@ -189,6 +192,8 @@ def many(
         process.join()
     print(proxy_waits.report(total.waits))
     report(total, len(failed), time.monotonic() - started)
+    if total.backlog:
+        print("with a full queue:", ", ".join(f"{count:,} {what}" for what, count in total.backlog.items()))
     if total.trials:
         rarest = min(sorted({trial.name for trial in TRIALS} - {REFUSED}), key=total.trials.__getitem__)
         print(

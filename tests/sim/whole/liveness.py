@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final
 from ironkv.raft.voters import majority
 from tests.sim.checks import must
 from tests.sim.whole import lost_disks, retrying_clients, seeds, slowness
+from tests.sim.whole.backlog import Backlog
 from tests.sim.whole.callers import Caller, Request, Wire
 from tests.sim.whole.tcp import PACKET_MAX, Tcp
 
@@ -45,6 +46,8 @@ FOUNDING_SHARE: Final = 0.25
 """Share of the remaining seeds in which the voters lose their disks."""
 STALE_SHARE: Final = 0.6
 """Share of the remaining seeds with users and fixed members in which stale machines replace most voters."""
+BACKLOG_SHARE: Final = 0.4
+"""Share of the remaining runs of the serial oracle that end with `backlog`."""
 
 
 class Customer(Caller):
@@ -137,6 +140,11 @@ def run(cluster: Cluster) -> None:
     edits = None if cluster.changing or cluster.seed in seeds.WITHOUT_USER_EDITS else cluster.user_edits
     if edits is not None and stale.random() < STALE_SHARE:
         edits.replace_by_stale_machines(voters, stale)
+        return
+    filling = cluster.knobs.chance("backlog")
+    # The other runs may have eviction or tight limits, or clients that write without a record for the oracle.
+    if cluster.is_serial and cluster.seed not in seeds.WITHOUT_BACKLOG and filling.random() < BACKLOG_SHARE:
+        Backlog(cluster, filling).run()
         return
     # Faults of the leader reveal more.
     candidates = voters if chance.random() < 0.2 else [name for name in voters if name != leader.name]

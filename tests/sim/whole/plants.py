@@ -3,6 +3,7 @@
 from tests.mutation.plant import WHOLE, Plant
 
 MEMBERS = (WHOLE,)
+BACKLOG = ("tests/sim/test_whole.py::test_a_backlog_drains_through_failovers",)
 
 PLANTS = (
     Plant(
@@ -68,5 +69,19 @@ PLANTS = (
         "max_dbs=len(tables), subdir=True, max_spare_txns=4,",
         "max_dbs=len(tables), subdir=True, max_spare_txns=4, sync=False,",
         (WHOLE,),
+    ),
+    Plant(
+        "backlog: a leader refuses new jobs early only after it has sampled the queues",
+        "modules/queues/node/drain.py",
+        "max(self._backlog_bytes, 0 if",
+        "max(0, 0 if",
+        BACKLOG,
+    ),
+    Plant(
+        "backlog: workers are refused together with other new data",
+        "server/admission.py",
+        "return None if ruling is Ruling.SPARED else ruling",
+        "return self.space_error if ruling is Ruling.SPARED else ruling",
+        BACKLOG,
     ),
 )

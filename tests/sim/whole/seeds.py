@@ -91,3 +91,5 @@ WITHOUT_MIXED_SUBSCRIPTIONS: Final = frozenset(FAILED[: FAILED.index(7193) + 1])
 """Seeds that failed before the listener's pipelines had different requests."""
 WITHOUT_RETURNS: Final = frozenset(FAILED[: FAILED.index(1690152) + 1])
 """Seeds that failed before runs had `leaving_workers`."""
+WITHOUT_BACKLOG: Final = frozenset(FAILED[: FAILED.index(8800024) + 1])
+"""Seeds that failed before the last phase could be that of `backlog`."""
