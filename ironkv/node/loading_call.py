@@ -6,9 +6,10 @@ cluster (`features.cluster.founding`).
 """
 
 import asyncio
+from collections.abc import Mapping
 from typing import Final
 
-from ironkv.raft.configuration import Configuration
+from ironkv.raft.configuration import Address, Configuration
 from ironkv.replication.group import Group
 
 POLL_S: Final = 0.05
@@ -28,12 +29,25 @@ async def call_founders(group: Group) -> None:
         members = _members(group)
         if members.cluster_id:
             first = group.persistence.directory.first
-            known = {**dict(first.addresses), **group.address_book.configured, **dict(members.addresses)}
+            known = addresses_to_call(group.settings.node.id, first, group.address_book.configured, members)
             listed = dict(members.incarnations).keys() or members.voters  # a restored cluster lists none
             founders = (listed & known.keys()) - {group.settings.node.id}
             addresses = {node: (known[node].host, known[node].cluster_port) for node in sorted(founders)}
             group.links.call_while_loading(addresses, cluster_id_for)
         await asyncio.sleep(POLL_S)
+
+
+def addresses_to_call(
+    me: str, first: Configuration, configured: Mapping[str, Address], members: Configuration
+) -> dict[str, Address]:
+    """Return each node's address from the loaded `members`, or else from the settings or the join.
+
+    If the loaded data has this node at another address, it is from before a move, and the settings win.
+    """
+    logged = dict(members.addresses)
+    if logged.get(me, configured[me]) != configured[me]:
+        return {**dict(first.addresses), **logged, **configured}
+    return {**dict(first.addresses), **configured, **logged}
 
 
 def _members(group: Group) -> Configuration:
