@@ -106,7 +106,8 @@ def _search(questions: dict[_Ends, _Inquiry]) -> Iterator[None]:
                     wanted[link] = question
                 yield
     programs = tuple({question.program for question in wanted.values()})
-    for pid in filter(str.isdigit, os.listdir("/proc")) if wanted else ():
+    # The newest processes come first, because a new connection is mostly that of a worker which has started.
+    for pid in filter(str.isdigit, reversed(os.listdir("/proc"))) if wanted else ():
         yield
         with contextlib.suppress(OSError):  # the process has exited, or belongs to another user
             program = os.path.basename(os.readlink(f"/proc/{pid}/exe"))
