@@ -30,7 +30,7 @@ PLANTS = (
     Plant(
         "drain: kept results take the whole margin",
         RULE,
-        " or self._growth.get(place, 0.0) > GROWTH_MAX:",
+        " or growth.must_pause(now_s):",
         ":",
         (f"{DRAIN}::test_kept_results_stop_their_own_queue_but_not_a_drain_that_frees_memory",),
     ),
@@ -47,5 +47,19 @@ PLANTS = (
         "return self.scarcity.fill >= EXHAUSTED",
         "return False",
         (f"{DRAIN}::test_a_full_disk_drains_until_half_of_its_reserve_is_left",),
+    ),
+    Plant(
+        "drain: added jobs stop their own queue",
+        RULE,
+        "self._has_added_jobs = True",
+        "pass",
+        (f"{DRAIN}::test_the_jobs_that_a_running_job_adds_do_not_stop_their_queue",),
+    ),
+    Plant(
+        "drain: a pause is final",
+        RULE,
+        "elif now_s >= self.paused_until_s:",
+        "elif False:",
+        (f"{DRAIN}::test_one_large_result_stops_its_queue_only_for_seconds",),
     ),
 )

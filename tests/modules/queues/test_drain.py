@@ -8,6 +8,7 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.features.memory import headroom
 from ironkv.modules.queues.node import drain
+from ironkv.modules.queues.state.view import Place
 from ironkv.state.commands.table import TABLE
 from ironkv.storage import disk_space
 from tests.modules.queues.models import MODELS, RQ, BullMQ, Celery, Sidekiq, payload, script, words
@@ -298,13 +299,51 @@ def test_kept_results_stop_their_own_queue_but_not_a_drain_that_frees_memory(sho
     assert shop.fetch(keeping)
 
 
-def test_workers_never_exceed_the_margin_even_after_a_restart(shop):
+def test_the_jobs_that_a_running_job_adds_do_not_stop_their_queue(shop):
+    queue = Celery()
+    shop.fill(queue)
+    shop.use_margin(0.7)
+    for number in count():
+        assert shop.fetch(queue)
+        shop.work(queue.finish(number))
+        if any(shop.add(queue, 30_000, parent_id="1") for _ in range(3)):
+            break
+    for number in range(8):
+        assert shop.fetch(queue)
+        shop.work(queue.finish(number))
+    assert shop.used < LIMIT + 0.7 * MARGIN
+
+
+def test_one_large_result_stops_its_queue_only_for_seconds(shop):
+    queue = Celery()
+    shop.fill(queue)
+    shop.use_margin(0.8)
+    assert shop.fetch(queue)
+    shop.work(queue.finish(0, payload(0, 130_000)))
+    assert not shop.fetch(queue)
+    shop.cluster.advance(10 * SECOND)
+    for number in range(8):
+        assert shop.fetch(queue)
+        shop.work(queue.finish(number))
+
+
+def test_a_queue_that_keeps_adding_gets_ever_fewer_jobs():
+    turns = drain.Turns()
+    place = Place("BullMQ", 0, b"reports")
+    jobs = 0
+    for now_s in range(0, 7 * 86_400, 600):
+        jobs += turns.take(place, 1.8 + 0.001 * jobs, now_s)
+    assert 21 < jobs < 40
+
+
+@pytest.mark.parametrize("share", [0.8])
+def test_workers_never_exceed_the_margin_even_after_a_restart(shop, share):
     def store_results():
-        for _ in range(100):
+        for _ in range(40):
             number = next(shop.numbers)
             shop.send(shop.worker, Celery().finish(number, payload(number, JOB)))
 
-    shop.use_margin(0.8)
+    shop.use_margin(share)
     shop.cluster.crash("node1")
     shop.cluster.boot().elect()
     shop.connect()

@@ -8,7 +8,7 @@ memory or the disk (`system.fill`), which is 1 at the limit, and 2 at the end of
     0.95    also those that a running job may have added, if the library does not show that
     1       all other new data
     1.5     fetches while other jobs run: the workers take turns
-    1.75    fetches from a queue whose jobs leave more behind than they free
+    1.75    fetches from a queue whose jobs leave more behind than they free, for ever longer pauses
     1.875   jobs that running jobs add
     1.95    all fetches
     2       the work on running jobs
@@ -16,6 +16,8 @@ memory or the disk (`system.fill`), which is 1 at the limit, and 2 at the end of
 Only the leader has this state, and a new leader learns it from the next requests.
 """
 
+from collections import defaultdict
+from dataclasses import dataclass
 from typing import Final
 
 from ironkv.errors import OutOfSpace
@@ -39,6 +41,8 @@ ADDED_JOBS_END: Final = 1.875
 """The fills of the table above."""
 GROWTH_MAX: Final = 0.02
 """Fill that the jobs of one queue may add above `GROWTH_ENDS`. That is 1 MB of a margin of 48 MB."""
+FIRST_PAUSE_S: Final = 5.0
+"""Seconds for which a queue gets no job when it first exceeds `GROWTH_MAX`."""
 TURN_S: Final = 5.0
 """Seconds after which the next job may begin although none has finished. The worker may have died."""
 RECENT_S: Final = 60.0
@@ -46,6 +50,32 @@ RECENT_S: Final = 60.0
 WORKERS_MAX: Final = 10_000
 """Maximum connections and processes that are remembered as those of workers."""
 _CLAIMERS: Final = [(kind, each.claim) for kind, each in LIBRARIES.items() if each.claim]
+
+
+@dataclass(slots=True)
+class _QueueGrowth:
+    """What the jobs of one queue have added above `GROWTH_ENDS`, and the pause that they get for that.
+
+    The figure may wrong a queue: one job had a huge result, or a job of another queue has finished. Only
+    another job can show that, so no pause is final. Each is twice as long as the last one, so that a queue
+    whose jobs really keep adding gets only 17 more of them in a week.
+    """
+
+    fill: float = 0.0
+    pause_s: float = FIRST_PAUSE_S
+    paused_until_s: float | None = None
+
+    def must_pause(self, now_s: float) -> bool:
+        """Return whether the queue gets no job now. This begins and ends the pauses."""
+        if self.fill <= GROWTH_MAX:
+            self.paused_until_s = None
+        elif self.paused_until_s is None:
+            self.paused_until_s = now_s + self.pause_s
+        elif now_s >= self.paused_until_s:
+            self.fill = GROWTH_MAX
+            self.pause_s *= 2
+            self.paused_until_s = None
+        return self.paused_until_s is not None
 
 
 class Turns:
@@ -56,7 +86,9 @@ class Turns:
         """Queue that has had the last turn."""
         self._ends_s = 0.0
         self._fill = 0.0
-        self._growth: dict[Place, float] = {}
+        self._has_added_jobs = False
+        """Whether a running job has added a job since `_fill` was noted."""
+        self._growth: defaultdict[Place, _QueueGrowth] = defaultdict(_QueueGrowth)
         self._stalled: Place | None = None
         self._stalled_until_s = 0.0
 
@@ -69,25 +101,34 @@ class Turns:
         """Note that a job has finished."""
         self._ends_s = 0.0
 
-    def take(self, place: Place, fill: float) -> bool:
+    def note_added_job(self) -> None:
+        """Charge no queue for the growth since the last fetch. Only more fetches can free a backlog."""
+        self._has_added_jobs = True
+
+    def take(self, place: Place, fill: float, now_s: float) -> bool:
         """Return whether a job of this queue may begin."""
-        now_s = clock.boot_s()
-        if fill < GROWTH_ENDS:
-            self._growth.clear()
-        elif self._holder is not None and self._fill >= GROWTH_ENDS:
-            self._growth[self._holder] = self._growth.get(self._holder, 0.0) + fill - self._fill
-        self._fill = fill
-        if fill >= NEARLY_EXHAUSTED or self._growth.get(place, 0.0) > GROWTH_MAX:
+        self._charge_holder(fill)
+        growth = self._growth[place]
+        if fill >= NEARLY_EXHAUSTED or growth.must_pause(now_s):
             self._stalled = place
             self._stalled_until_s = now_s + RECENT_S
             return False
-        if place == self._stalled:
+        if place == self._stalled and growth.fill < GROWTH_MAX:
             self._stalled = None
         if fill >= TURNS_BEGIN and now_s < self._ends_s:
             return False
         self._holder = place
         self._ends_s = now_s + TURN_S
         return True
+
+    def _charge_holder(self, fill: float) -> None:
+        if fill < GROWTH_ENDS:
+            self._growth.clear()
+        elif self._holder is not None and self._fill >= GROWTH_ENDS:
+            grown = fill - self._fill
+            self._growth[self._holder].fill += min(grown, 0.0) if self._has_added_jobs else grown
+        self._fill = fill
+        self._has_added_jobs = False
 
 
 class Drain:
@@ -123,7 +164,7 @@ class Drain:
         if claim.role in (JobRole.FINISH, JobRole.FINISH_AND_FETCH):
             self.turns.end()
         if claim.role >= JobRole.FETCH and claim.place is not None and (may_hold or claim.fetch_flag):
-            if not self.turns.take(claim.place, scarcity.fill):
+            if not self.turns.take(claim.place, scarcity.fill, clock.boot_s()):
                 if not claim.fetch_flag:
                     return HeldFetch(claim.nothing)
                 if len(requests) == 1:
@@ -133,6 +174,8 @@ class Drain:
             is_due = scarcity.fill >= (DOUBTFUL_JOBS_END if is_doubtful else NEARLY_FULL)
             if is_due and self._is_backlogged(view, claim.place, scarcity):
                 return _refusal(claim.place, scarcity)
+        elif claim.role is JobRole.ADDED and _may_use_margin(claim, scarcity):
+            self.turns.note_added_job()
         return Ruling.SPARED if _may_use_margin(claim, scarcity) and not has_other_data else Ruling.AS_USUAL
 
     def spares(self, sender: object, requests: Requests, index: int, scarcity: Scarcity) -> bool:
