@@ -237,6 +237,15 @@ def test_a_job_that_may_come_from_a_running_job_gets_half_of_the_last_tenth(shop
     assert 0.95 * LIMIT <= shop.used < LIMIT
 
 
+def test_a_long_job_may_still_add_a_job_on_the_connection_of_its_worker(shop):
+    queue = RQ()
+    shop.fill(queue)
+    shop.use_margin(0.1)
+    assert shop.fetch(queue)
+    shop.cluster.advance(MINUTE + SECOND)
+    assert not shop.add(queue, 10, shop.worker)
+
+
 def test_a_job_that_adds_jobs_without_end_leaves_enough_margin_to_drain(shop):
     queue = Celery()
     shop.fill(queue)

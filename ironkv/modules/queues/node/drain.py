@@ -138,8 +138,11 @@ class Drain:
         self._watch = watch
         self._keyspace = watch.keyspace
         self.turns = Turns()
-        self._workers: dict[tuple[str, object], float] = {}
-        """Time until which a sender or process counts as a library's worker, the most recent last."""
+        self._workers: dict[tuple[str, object], None] = {}
+        """Each library's workers, as senders or processes, the most recent last.
+
+        A worker stays one however long it is silent, because a job may run for hours before it adds a job.
+        """
         self._active_until_s: dict[tuple[str, int], float] = {}
         """By library and database: the time until which its workers count as running."""
         self._backlogs: dict[Place, tuple[int, float]] = {}
@@ -207,7 +210,7 @@ class Drain:
         if (
             leading
             and leading.role is JobRole.NEW_OR_ADDED
-            and self._is_worker(leading.process or sender, kind)
+            and (kind, leading.process or sender) in self._workers
         ):
             leading = leading._replace(role=JobRole.ADDED)
         return kind, leading, has_other_data
@@ -235,14 +238,11 @@ class Drain:
     # -- workers
 
     def _note_worker(self, sender: object, kind: str, index: int) -> None:
-        until_s = self._active_until_s[kind, index] = clock.boot_s() + RECENT_S
+        self._active_until_s[kind, index] = clock.boot_s() + RECENT_S
         self._workers.pop((kind, sender), None)
-        self._workers[kind, sender] = until_s
+        self._workers[kind, sender] = None
         if len(self._workers) > WORKERS_MAX:
             del self._workers[next(iter(self._workers))]
-
-    def _is_worker(self, sender: object, kind: str) -> bool:
-        return clock.boot_s() < self._workers.get((kind, sender), 0.0)
 
     def _has_workers(self, kind: str, index: int) -> bool:
         return clock.boot_s() < self._active_until_s.get((kind, index), 0.0)
