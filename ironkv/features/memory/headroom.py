@@ -10,7 +10,7 @@ from ironkv.features.memory import machine_memory
 from ironkv.server.admission import Headroom
 from ironkv.state.import_limit import import_limit
 from ironkv.state.keyspace.size_count import EMPTY_BYTES
-from ironkv.system.fill import FULL, NEARLY_EXHAUSTED, NEARLY_FULL
+from ironkv.system.fill import FULL, NEARLY_FULL
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
@@ -92,7 +92,7 @@ class WriteHeadroom:
         limit = self._settings.limits.maxmemory
         if limit != self._limit:
             used = self._keyspace.settled_bytes()
-        if self._limit is None and used < limit + margin_of(limit) * (NEARLY_EXHAUSTED - FULL):
+        if self._limit is None and used < limit + margin_of(limit) * PROMISED_MARGIN:
             self._base = limit  # workers may have used the margin, and a new leader gets no other
         elif limit != self._limit:
             self._base = max(limit, used)

@@ -345,7 +345,7 @@ def test_a_queue_that_keeps_adding_gets_ever_fewer_jobs():
     assert 21 < jobs < 40
 
 
-@pytest.mark.parametrize("share", [0.8])
+@pytest.mark.parametrize("share", [0.8, 0.97])
 def test_workers_never_exceed_the_margin_even_after_a_restart(shop, share):
     def store_results():
         for _ in range(40):
