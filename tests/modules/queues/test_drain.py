@@ -189,6 +189,21 @@ def test_a_cache_refuses_no_job_early(shop):
     assert not shop.fill(RQ(), 60)
 
 
+def test_a_cache_in_another_database_does_not_hide_the_last_tenth(shop):
+    assert (
+        shop.producer.call(*words("CONFIG", "SET", "limits.maxmemory_policy_by_db", "3 allkeys-lru")) == b"OK"
+    )
+    shop.producer.ask("SELECT 3")
+    shop.grow_to(int(0.95 * LIMIT), "page:{}")
+    shop.producer.ask("SELECT 0")
+    queue = Celery()
+    while not (error := shop.add(queue)):
+        shop.cluster.advance(200)
+    assert "the memory is nearly full, and the queue mail takes no new jobs" in error
+    assert 0.85 * LIMIT < shop.producer.ask("LLEN mail")[0] * JOB < 0.95 * LIMIT
+    assert shop.producer.ask("SET session 1") == [b"OK"]
+
+
 def test_a_pipeline_may_purge_the_queue_that_refuses_its_job(shop):
     queue = Celery()
     shop.fill(queue)
