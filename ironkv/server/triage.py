@@ -36,6 +36,8 @@ class Scarcity(NamedTuple):
     is_disk: bool = False
     capacity: int = 0
     """Bytes of data, as in `used_memory`, that the node holds when it is full."""
+    margin: int = 0
+    """Bytes of requests that would use up the margin."""
 
 
 class Ruling(Enum):

@@ -62,4 +62,11 @@ PLANTS = (
         "elif False:",
         (f"{DRAIN}::test_one_large_result_stops_its_queue_only_for_seconds",),
     ),
+    Plant(
+        "drain: a bulk of added jobs uses up the margin",
+        RULE,
+        "size = sum(sum(map(len, args)) for _, args in requests)",
+        "size = 0",
+        (f"{DRAIN}::test_a_bulk_of_added_jobs_cannot_use_up_the_margin",),
+    ),
 )

@@ -360,6 +360,17 @@ def test_a_queue_that_keeps_adding_gets_ever_fewer_jobs():
     assert 21 < jobs < 40
 
 
+def test_a_bulk_of_added_jobs_cannot_use_up_the_margin(shop):
+    queue = Sidekiq()
+    shop.fill(queue)
+    assert shop.fetch(queue)
+    shop.use_margin(0.85)
+    bulk = words("LPUSH", "queue:mail", *(queue.job(number, 1_000) for number in range(120)))
+    assert "the queue mail takes no new jobs" in error_of(shop.send(shop.worker, [bulk]))
+    assert not shop.add(queue, 1_000, shop.worker)
+    assert shop.fetch(queue)
+
+
 @pytest.mark.parametrize("share", [0.8, 0.97])
 def test_workers_never_exceed_the_margin_even_after_a_restart(shop, share):
     def store_results():
@@ -519,5 +530,5 @@ def test_the_libraries_bear_any_request(shop):
         command = TABLE.get(args[0])
         if command is not None and command.minimum <= len(args) <= command.maximum:
             known += rule.knows([(command, args)], 0)
-            rule.judge(0, [(command, args)], 0, drain.Scarcity(1.8, False, LIMIT), may_hold=True)
+            rule.judge(0, [(command, args)], 0, drain.Scarcity(1.8, False, LIMIT, MARGIN), may_hold=True)
     assert 1_000 < known < 3_000

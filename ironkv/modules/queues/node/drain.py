@@ -177,13 +177,15 @@ class Drain:
             is_due = scarcity.fill >= (DOUBTFUL_JOBS_END if is_doubtful else NEARLY_FULL)
             if is_due and self._is_backlogged(view, claim.place, scarcity):
                 return _refusal(claim.place, scarcity)
-        elif claim.role is JobRole.ADDED and _may_use_margin(claim, scarcity):
+        elif claim.role is JobRole.ADDED:
+            if not _fits_as_added(requests, scarcity):
+                return Ruling.AS_USUAL if claim.place is None else _refusal(claim.place, scarcity)
             self.turns.note_added_job()
-        return Ruling.SPARED if _may_use_margin(claim, scarcity) and not has_other_data else Ruling.AS_USUAL
+        return Ruling.SPARED if _may_use_margin(claim) and not has_other_data else Ruling.AS_USUAL
 
     def spares(self, sender: object, requests: Requests, index: int, scarcity: Scarcity) -> bool:
         _, claim, has_other_data = self._leading_claim(self._view(index), sender, requests)
-        return claim is not None and _may_use_margin(claim, scarcity) and not has_other_data
+        return claim is not None and _may_use_margin(claim) and not has_other_data
 
     # -- what a request means
 
@@ -268,9 +270,13 @@ def _rank(claim: JobClaim) -> tuple[JobRole, bool]:
     return claim.role, claim.place is not None
 
 
-def _may_use_margin(claim: JobClaim, scarcity: Scarcity) -> bool:
-    if claim.role is JobRole.ADDED:
-        return scarcity.fill < ADDED_JOBS_END
+def _fits_as_added(requests: Requests, scarcity: Scarcity) -> bool:
+    """Return whether added jobs stay below `ADDED_JOBS_END`. One request may add thousands of them."""
+    size = sum(sum(map(len, args)) for _, args in requests)
+    return scarcity.fill < FULL or size < (ADDED_JOBS_END - scarcity.fill) * scarcity.margin
+
+
+def _may_use_margin(claim: JobClaim) -> bool:
     return claim.role not in (JobRole.NEW, JobRole.NEW_OR_ADDED)
 
 
