@@ -69,4 +69,11 @@ PLANTS = (
         "size = 0",
         (f"{DRAIN}::test_a_bulk_of_added_jobs_cannot_use_up_the_margin",),
     ),
+    Plant(
+        "drain: a producer passes for the worker whose connection it shares",
+        RULE,
+        "and not leading.shares_connection",
+        "and True",
+        (f"{DRAIN}::test_a_producer_does_not_pass_for_a_worker",),
+    ),
 )

@@ -170,6 +170,12 @@ def test_a_list_without_a_library_sees_the_limit_of_redis(shop):
     assert (error, shop.used > LIMIT) == (OOM, True)
     others = "LMOVE queue:mail taken LEFT LEFT", "SADD queues mail", "HSET rq:job:1 a b", "ZADD retry 1 a"
     assert shop.producer.ask(*others) == [OOM] * 4
+    of_a_chat = (
+        "RPUSH chat:1:unacked a",
+        "HSET chat:unacked 1 a",
+        'RPUSH queue:chat {"jid":"ann@example.org"}',
+    )
+    assert shop.producer.ask(*of_a_chat) == [OOM] * 3
     assert shop.producer.call(*script("return redis.call('incr', KEYS[1])", ["bull:mail:id"])[0]).startswith(
         OOM
     )
@@ -250,6 +256,24 @@ def test_a_job_that_may_come_from_a_running_job_gets_half_of_the_last_tenth(shop
     assert shop.fetch(queue)
     assert shop.fill(queue)
     assert 0.95 * LIMIT <= shop.used < LIMIT
+
+
+@pytest.mark.parametrize("model", [BullMQ, RQ, Sidekiq])
+def test_a_producer_does_not_pass_for_a_worker(shop, model):
+    queue = model()
+    shop.fill(queue)
+    shop.use_margin(0.1)
+    requests = {
+        BullMQ: queue.fetch(0),  # a Queue and a Worker often share their connection
+        RQ: [
+            words("SET", "rq:clean_started_registry:mail", 1, "NX", "EX", 300),  # StartedJobRegistry.count
+            words("ZADD", "rq:scheduler:scheduled_jobs", 1, 0),  # the package rq-scheduler
+        ],
+        Sidekiq: [words("ZADD", "dead", 1, Sidekiq().job(0, 10))],  # the button "Kill" of the web page
+    }
+    for request in requests[model]:
+        assert not error_of(shop.send(shop.producer, [request]))
+    assert "the queue mail takes no new jobs" in shop.add(queue, 10)
 
 
 def test_a_long_job_may_still_add_a_job_on_the_connection_of_its_worker(shop):

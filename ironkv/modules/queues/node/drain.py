@@ -212,6 +212,7 @@ class Drain:
         if (
             leading
             and leading.role is JobRole.NEW_OR_ADDED
+            and not leading.shares_connection
             and (kind, leading.process or sender) in self._workers
         ):
             leading = leading._replace(role=JobRole.ADDED)

@@ -65,6 +65,8 @@ class JobClaim(NamedTuple):
     """Index of an argument that turns the fetch off if it is `0`. The rest of the request must still run."""
     process: bytes = b""
     """The id of the sender's process, if the request shows it."""
+    shares_connection: bool = False
+    """Whether producers commonly use a worker's connection, so that the sender says nothing about a job."""
 
 
 UPKEEP: Final = JobClaim(JobRole.UPKEEP)

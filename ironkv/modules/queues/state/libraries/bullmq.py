@@ -107,7 +107,7 @@ def claim(view: View, write: QueueWrite) -> JobClaim | None:
         schedulers = view.structure(base + b"repeat", b"zset") if b"repeat" in keys else None
         if schedulers and any(each in schedulers for each in argv[:3]):
             return UPKEEP  # a job scheduler has only one job at a time
-        return JobClaim(JobRole.NEW_OR_ADDED, place)
+        return JobClaim(JobRole.NEW_OR_ADDED, place, shares_connection=True)
     if keys[:2] == [b"wait", b"active"] and len(argv) == 3 and argv[0] == base:  # moveToActive
         has_jobs = any(view.has(base + each) for each in (b"wait", b"prioritized", b"delayed"))
         is_paused = b"paused" in view.fields(base + b"meta")

@@ -114,8 +114,11 @@ def claim(view: View, write: QueueWrite) -> JobClaim | None:
                     return None
                 place = _place_of(view, each, jobs[0][-HEADERS_BYTES:])
                 return JobClaim(JobRole.FETCH, place, NULL_ARRAY if write.name == b"BRPOP" else None)
-    if key.endswith((b"unacked", b"unacked_index", b"unacked_mutex")):
-        return FINISH if write.name == b"HDEL" else WORK
+    if key.endswith(b"unacked"):  # other applications have keys of that name, too
+        is_reserved = write.name == b"HSET" and write.args[-1].startswith(b"[{")
+        return WORK if is_reserved else FINISH if write.name == b"HDEL" else None
+    if key.endswith((b"unacked_index", b"unacked_mutex")):
+        return WORK
     if b"_kombu.binding" in key:
         return UPKEEP
     # Producers also store groups and the sizes of chords, but only with SET.

@@ -137,10 +137,12 @@ def sample(view: View, place: Place) -> Sample | None:
 
 # -- requests
 
-_OF_WORKERS: Final = (
-    rb"workers?|wip|executions?|results|finished|failed|scheduler(?:-lock)?|clean_[a-z_]+|cron_[a-z]+"
+_OF_WORKERS: Final = rb"workers?|wip|executions?|cron_[a-z]+"
+_SHARED: Final = (
+    rb"job|queues?|scheduled|deferred|ready|canceled|groups?|rl(?:-keys)?|suspended"
+    rb"|results|finished|failed|clean_[a-z_]+|scheduler(?:-lock)?"
 )
-_SHARED: Final = rb"job|queues?|scheduled|deferred|ready|canceled|groups?|rl(?:-keys)?|suspended"
+"""Keys that producers write, too. Counting the running jobs takes a lock, and fails the abandoned ones."""
 _find_kind_of_key: Final = re.compile(rb"(?:(%b)|(%b))(?::|$)" % (_OF_WORKERS, _SHARED)).match
 """Matches what follows the prefix in a key of RQ. The application may use the same prefix for other data."""
 _REMOVALS: Final = (b"ZREM", b"SREM", b"DEL", b"UNLINK")

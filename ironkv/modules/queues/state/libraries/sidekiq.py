@@ -162,8 +162,10 @@ def claim(view: View, write: QueueWrite) -> JobClaim | None:
     if write.name in (b"LPUSH", b"RPUSH", b"ZADD"):
         if not _is_job(job):
             return None
-        if write.name == b"RPUSH" or found["set"] in (b"retry", b"dead"):
+        if write.name == b"RPUSH" or found["set"] == b"retry":
             return WORK
+        if found["set"] == b"dead":  # Sidekiq's web page also kills jobs
+            return UPKEEP
         if _has_waited(write):
             return UPKEEP  # or a producer was paused, whose next job must not pass for a worker's
         return JobClaim(JobRole.NEW_OR_ADDED, _place_of(view, write.key, prefix))
@@ -175,7 +177,7 @@ def claim(view: View, write: QueueWrite) -> JobClaim | None:
 
 
 def _is_job(value: bytes) -> bool:
-    return value.startswith(b"{") and b'"jid":' in value
+    return value.startswith(b"{") and b'"jid":' in value and b'"args":' in value
 
 
 def _place_of(view: View, key: bytes, prefix: bytes) -> Place:
