@@ -10,10 +10,14 @@ from ironkv.features.memory import headroom
 from ironkv.modules.queues.node import drain
 from ironkv.modules.queues.state.view import Place
 from ironkv.state.commands.table import TABLE
+from ironkv.state.slots import slot_of
 from ironkv.storage import disk_space
 from tests.modules.queues.models import MODELS, RQ, BullMQ, Celery, Sidekiq, payload, script, words
 from tests.modules.queues.watching import MINUTE, SECOND, warnings
+from tests.modules.shards.node.conftest import first, second, shards
 from tests.support.virtual_proxy import VirtualProxy
+
+__all__ = ["first", "second", "shards"]
 
 LIMIT = 2 << 20
 JOB = 40_000
@@ -455,6 +459,20 @@ def test_the_rule_holds_on_every_way_and_right_after_a_failover(make_shop, way):
     shop.work(queue.reserve(0))
     shop.work(queue.finish(0))
     assert shop.fetch(queue)
+
+
+@pytest.mark.parametrize("names", [("mail", "bull:{shop}:"), ("{mail}", "bull:")])
+def test_a_full_shard_drains_a_queue_whose_keys_do_not_begin_with_the_hash_tag(shards, first, second, names):
+    queue = BullMQ(*names)
+    slot = slot_of(b"bull:meta")
+    shards.move(f"{slot}-{slot}", second)
+    client = first.client()
+    for request in (*queue.declare(), *queue.add(0, JOB)):
+        assert not error_of(client.call(*request))
+    first.ask(f"CONFIG SET maxmemory {JOB // 10}")
+    shards.advance(2 * SECOND)
+    assert client.ask("SET {mail} 1") == [OOM]
+    assert client.call(*queue.fetch(0)[0]) == [b"0"]
 
 
 # -- the disk

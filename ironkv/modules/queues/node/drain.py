@@ -18,7 +18,7 @@ Only the leader has this state, and a new leader learns it from the next request
 
 from collections import defaultdict
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from ironkv.errors import OutOfSpace
 from ironkv.modules.queues.node.watch import QueueWatch
@@ -131,6 +131,19 @@ class Turns:
         self._has_added_jobs = False
 
 
+class _ShardView(View):
+    """A view in which the keys of other shards are missing.
+
+    To find the prefix of `bull:{mail}:wait`, BullMQ's `claim` first looks at `bull:meta`, in another slot.
+    """
+
+    def stored(self, key: bytes, type_name: bytes | None = None) -> Any:
+        try:
+            return super().stored(key, type_name)
+        except OnOtherShard:
+            return None
+
+
 class Drain:
     """The `JobRule` of triage."""
 
@@ -190,7 +203,7 @@ class Drain:
     # -- what a request means
 
     def _view(self, index: int) -> View:
-        return View(self._keyspace.database(index), self._keyspace.now_ms, None)
+        return _ShardView(self._keyspace.database(index), self._keyspace.now_ms, None)
 
     def _leading_claim(
         self, view: View, sender: object, requests: Requests
@@ -231,11 +244,8 @@ class Drain:
             return None
         write = QueueWrite(name, args, keys, previous)
         for kind, claim_of in _CLAIMERS:
-            try:
-                if (claim := claim_of(view, write)) is not None:
-                    return kind, claim
-            except OnOtherShard:
-                continue
+            if (claim := claim_of(view, write)) is not None:
+                return kind, claim
         return None
 
     # -- workers
