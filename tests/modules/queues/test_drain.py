@@ -6,6 +6,8 @@ from random import Random
 import pytest
 
 from ironkv.admin.client.connection import encode
+from ironkv.admin.diagnosis import node_checks
+from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.features.memory import headroom
 from ironkv.modules.queues.node import drain
 from ironkv.modules.queues.state.view import Place
@@ -13,7 +15,7 @@ from ironkv.state.commands.table import TABLE
 from ironkv.state.slots import slot_of
 from ironkv.storage import disk_space
 from tests.modules.queues.models import MODELS, RQ, BullMQ, Celery, Sidekiq, payload, script, words
-from tests.modules.queues.watching import MINUTE, SECOND, warnings
+from tests.modules.queues.watching import MINUTE, SECOND, fields, warnings
 from tests.modules.shards.node.conftest import first, second, shards
 from tests.support.virtual_proxy import VirtualProxy
 
@@ -542,6 +544,25 @@ def test_the_doctor_counts_the_time_until_jobs_are_refused(make_shop):
     text = dict(warnings(shop.leader))["filling queue"]
     assert text.startswith("new jobs for the queue mail are refused, because the leader is short of memory")
     assert "Start or add workers" in text
+
+
+@pytest.mark.parametrize("has_backlog", [True, False])
+def test_the_doctor_advises_workers_before_deleting_keys(shop, monkeypatch, has_backlog):
+    def check(subject):
+        found = node_checks.judge([NodeStatus(shop.leader.id, "", 0, fields(shop.leader, "everything"))])
+        (text,) = (each.text.lower() for each in found if each.subject == subject)
+        before, deletes, _ = text.partition("delete keys")
+        assert deletes
+        assert ("start workers for the queue mail" in before) == has_backlog
+
+    shop.fill(Celery(), 30 if has_backlog else 1)
+    shop.grow_to(int(0.95 * LIMIT))
+    shop.cluster.advance(30 * SECOND)
+    check("memory")
+    shop.grow_to(LIMIT + 1)
+    check("writes")
+    free_space(monkeypatch, shop, 60)
+    check("writes")
 
 
 def test_below_the_last_tenth_no_request_reaches_the_rule(shop, monkeypatch):
