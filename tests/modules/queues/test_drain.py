@@ -252,6 +252,16 @@ def test_retries_due_jobs_and_the_jobs_of_running_jobs_are_not_new(shop):
     assert not shop.add(sidekiq, 10, shop.worker)
 
 
+def test_a_job_may_start_a_chord_and_store_its_result_under_any_prefix(shop):
+    shop.fill(Celery())
+    shop.use_margin(0.1)
+    assert shop.worker.ask("SETEX celery-taskset-meta-1.s 86400 2") == [b"OK"]
+    key = "shop-results:default:send:77d0e1cc-cbb4-45c8-b676-a2f0fabc16c8"  # of Dramatiq
+    shop.work([words("DEL", key), words("LPUSH", key, 1)])
+    shop.use_margin(0.9)
+    assert shop.producer.ask("SETEX celery-taskset-meta-2.s 86400 2") == [OOM]
+
+
 def test_a_job_that_may_come_from_a_running_job_gets_half_of_the_last_tenth(shop):
     queue = RQ()
     shop.fill(queue)

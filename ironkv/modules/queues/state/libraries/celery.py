@@ -121,10 +121,10 @@ def claim(view: View, write: QueueWrite) -> JobClaim | None:
         return WORK
     if b"_kombu.binding" in key:
         return UPKEEP
-    # Producers also store groups and the sizes of chords, but only with SET.
-    if b"celery-task-meta-" in key or (b"celery-taskset-meta-" in key and not write.name.startswith(b"SET")):
-        return WORK
-    return None
+    if b"celery-taskset-meta-" in key and write.name.startswith(b"SET"):
+        # A chord's group or size, which does not show its sender. A worker would lose the rest of the chord.
+        return JobClaim(JobRole.ADDED)
+    return WORK if b"celery-task-meta-" in key or b"celery-taskset-meta-" in key else None
 
 
 def _is_message(value: bytes) -> bool:

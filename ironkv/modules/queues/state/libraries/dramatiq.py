@@ -110,7 +110,8 @@ _ROLES: Final = {
     b"nack": JobRole.FINISH, b"requeue": JobRole.WORK, b"purge": JobRole.UPKEEP, b"qsize": JobRole.UPKEEP,
 }  # fmt: skip
 _is_retry: Final = re.compile(rb'"retries": ?[1-9]').search
-_is_result: Final = re.compile(rb"[0-9a-f]{32}$|dramatiq-results:").match
+_is_result: Final = re.compile(rb"[0-9a-f]{32}$|(?:[^:]+:){3,}[0-9a-f-]{36}$").match
+"""Matches the key of a result: `namespace:queue:actor:id`, or by default its MD5 hash."""
 
 
 def claim(view: View, write: QueueWrite) -> JobClaim | None:
