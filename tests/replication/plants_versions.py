@@ -15,8 +15,15 @@ PLANTS = (
     Plant(
         "other version: the log from before an upgrade counts as the new version's own",
         "replication/divergence/version_history.py",
-        " and self.mark_foreign(last_index):",
-        ":",
+        "if self.mark_foreign(last_index):",
+        "if True:",
+        SUITES,
+    ),
+    Plant(
+        "other version: a follower forgets at its restart which version has led",
+        "replication/divergence/version_history.py",
+        "            (self._directory / VERSION_FILE).unlink(missing_ok=True)\n",
+        "",
         SUITES,
     ),
 )

@@ -126,6 +126,33 @@ def test_a_version_that_has_failed_does_not_confirm_itself_after_a_restart(
     assert cluster.leader().client().ask("LRANGE jobs 0 -1") == [[b"job"]]
 
 
+@pytest.mark.parametrize("crashed", [("node1",), ("node1", "node2", "node3")], ids=len)
+def test_a_write_is_kept_if_its_leader_crashes_before_the_followers_apply_it(
+    make_cluster: Maker, buggy: set[int], crashed: tuple[str, ...]
+) -> None:
+    cluster = half_upgraded(make_cluster)
+    buggy.add(versions.NEW)
+    assert cluster.leader().client().ask("RPUSH jobs job") == [1]
+    assert not any(node.group.is_suspect for node in cluster.nodes.values())
+    for name in crashed:
+        cluster.crash(name)
+    for node in cluster.nodes.values():  # as after a patch release, which keeps the feature level
+        node.links.identity.feature_levels.clear()
+    assert restart_exits(cluster, versions.NEW, *crashed[1:])
+    assert not any(node.leading and not node.group.is_suspect for node in cluster.nodes.values())
+    assert not restart_exits(cluster, versions.OLD, *cluster.names)
+    assert cluster.leader().client().ask("LRANGE jobs 0 -1") == [[b"job"]]
+
+
+def test_writes_after_the_upgrade_are_not_foreign(make_cluster: Maker, buggy: set[int]) -> None:
+    cluster = half_upgraded(make_cluster)
+    assert not restart_exits(cluster, versions.NEW, "node1")
+    buggy.add(versions.NEW)
+    cluster.leader().client().send("RPUSH jobs job")
+    assert not exits(cluster)
+    assert not restart_exits(cluster, versions.NEW, *cluster.names)
+
+
 @pytest.mark.parametrize("has_file", [True, False], ids=["from this version", "from 1.0.0rc2"])
 def test_a_single_server_keeps_a_write_that_fails_after_its_upgrade(
     make_cluster: Maker, buggy: set[int], has_file: bool

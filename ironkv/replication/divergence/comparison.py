@@ -30,12 +30,10 @@ import contextlib
 import logging
 from collections import Counter, deque
 from collections.abc import Iterable
-from pathlib import Path
 from typing import Final
 
-import ironkv
 from ironkv.errors import FatalError, NotAvailable
-from ironkv.replication.divergence.version_history import VersionHistory, version_of
+from ironkv.replication.divergence.version_history import OWN_VERSION, VersionHistory
 from ironkv.replication.group import STORAGE_INTERVAL_S, Group
 from ironkv.replication.writes.batch import ReplyReceiver
 from ironkv.state.commands.costs.model import FREE
@@ -60,7 +58,7 @@ MISSED_MAX: Final = 5
 Missing a few is normal: a slower machine hashes its state less often (`storage.snapshots.hasher`), and
 reports later.
 """
-VERSION: Final = version_of(Path(ironkv.__file__).parent).encode()
+VERSION: Final = OWN_VERSION.encode()
 """Version sent with a digest. Other versions may encode the same state differently, so they are ignored."""
 
 
@@ -103,6 +101,7 @@ class ReplicaComparison(ReplyReceiver):
             f"{VERSION.decode()}, feature level {feature_level.LEVEL}",
             group.persistence.journal.last_index,
         )
+        group.events.role_changed.subscribe(self._note_leader)
         group.persistence.on_hashed = self.hashed
         group.events.serving_changed.subscribe(self._on_serving_changed)
         group.events.snapshot_part.subscribe(self.received)
@@ -138,6 +137,16 @@ class ReplicaComparison(ReplyReceiver):
         self._retry_at = self._group.scheduler.monotonic_ms() + self._retry_ms
         self.check()
         self._compare()
+
+    def _note_leader(self) -> None:
+        """Record a new leader's version, before this node stores an entry that the leader may acknowledge."""
+        core = self._group.driver.core
+        if core.leader is None:
+            return
+        if self._group.links.identity.runs_other_version(core.leader):
+            self._history.follow_other_version()
+        else:
+            self._history.follow_own_version(core.last_index)
 
     def _on_serving_changed(self) -> None:
         """Check the state later: this event may come in the middle of an entry."""
@@ -237,7 +246,7 @@ class ReplicaComparison(ReplyReceiver):
         members = group.driver.core.configuration.everybody
         peers = sorted(members - {self._me})
         for peer in peers:
-            if group.links.identity.feature_levels.get(peer, feature_level.LEVEL) != feature_level.LEVEL:
+            if group.links.identity.runs_other_version(peer):
                 self._stop_if_suspect(peer)
         self._stop_if_foreign()
         if not self._has_other_voters():
@@ -269,13 +278,13 @@ class ReplicaComparison(ReplyReceiver):
             )
 
     def _stop_if_foreign(self) -> None:
-        """Raise FatalError if another version may have applied the failed entry before this start."""
+        """Raise FatalError if another version may have applied the failed entry, whatever the peers run now."""
         index = self._first_failure
         if self._history.is_foreign(index):
             raise FatalError(
                 f"a write in entry {index} has failed unexpectedly on this node, and another version of "
-                "IronKV may have applied and acknowledged it before this node started. Start this node with "
-                f"the version that the cluster ran before the upgrade or the rollback: {UPGRADE_GUIDE}"
+                "IronKV may have applied and acknowledged it. Start this node with the other version of the "
+                f"upgrade or the rollback: {UPGRADE_GUIDE}"
             )
 
     def _accept(self, index: int, right: bytes) -> None:

@@ -49,6 +49,7 @@ class Identity:
         previous_secret: bytes = b"",
         allow_insecure: bool = False,
         feature_level: int = OLDEST_PEER,
+        build: int = 0,
     ) -> None:
         self.cluster = cluster
         self.node_id = node_id
@@ -66,12 +67,16 @@ class Identity:
         """Whether to accept peers with no secret or a wrong one, so that a running cluster can adopt one."""
         self.feature_level = feature_level
         """Highest version of the log's formats and commands that this node supports."""
+        self.build = build
+        """Checksum of this node's version, which also differs between versions with one feature level."""
         self.hosts: dict[str, str] = {}
         """Last known host of each node, this one included. A certificate may name it instead of the id."""
         self.proved: dict[str, bytes] = {}
         """Newest secret that each peer shares with this node, according to its last handshake."""
         self.feature_levels: dict[str, int] = {}
         """Highest feature level that each peer supports, according to its last hello."""
+        self.builds: dict[str, int] = {}
+        """Each peer's `build`, according to its last hello."""
         self._incarnations: dict[str, int] = {}
         self._stale_incarnations: dict[tuple[str, int], float] = {}
         self._logged_rejections: set[str] = set()
@@ -90,7 +95,20 @@ class Identity:
     def own_hello(self) -> wire.Hello:
         """Return a hello for one new connection."""
         return wire.Hello(
-            wire.VERSION, self.cluster, self.node_id, self.incarnation, nonce(self.secret), self.feature_level
+            wire.VERSION,
+            self.cluster,
+            self.node_id,
+            self.incarnation,
+            nonce(self.secret),
+            self.feature_level,
+            self.build,
+        )
+
+    def runs_other_version(self, peer: str) -> bool:
+        """Return whether the last hello of a peer has shown another version than this node's."""
+        return (
+            self.feature_levels.get(peer, self.feature_level) != self.feature_level
+            or self.builds.get(peer, self.build) != self.build
         )
 
     def refuse(self, label: str, why: str) -> None:

@@ -330,6 +330,7 @@ class PeerLink(asyncio.Protocol):
         if not self.is_with_shard:
             self.links.on_hello(hello.node, hello.incarnation)
             self.identity.feature_levels[hello.node] = hello.feature_level
+            self.identity.builds[hello.node] = hello.build
             self.peer = hello.node
         self._frames.trust()
         self._stop_timer()

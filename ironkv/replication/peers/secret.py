@@ -29,6 +29,8 @@ NONCE_SIZE: Final = 16
 SECRET_MIN: Final = 16
 """Minimum bytes of a secret. An eavesdropper on a handshake can try out secrets offline."""
 PROOF_SIZE: Final = 32
+PROVED_FIELDS: Final = 6
+"""Fields of a hello that a proof covers. A peer of an earlier version does not know the later ones."""
 
 
 class Sides(TypedDict):
@@ -70,7 +72,7 @@ def proof(
 
 
 def _digest(secret: bytes, dialled: bool, dialler: Hello, acceptor: Hello, binding: bytes) -> bytes:
-    message = pack((b"ironkv peer", dialled, tuple(dialler), tuple(acceptor)))
+    message = pack((b"ironkv peer", dialled, dialler[:PROVED_FIELDS], acceptor[:PROVED_FIELDS]))
     return hmac.digest(secret, message + binding, "sha256")
 
 

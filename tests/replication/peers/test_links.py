@@ -110,6 +110,20 @@ def test_messages_are_dropped_if_their_frame_gets_no_memory(monkeypatch: pytest.
 
 
 @pytest.mark.system
+def test_a_peer_with_the_same_feature_level_can_run_another_version() -> None:
+    async def test() -> None:
+        async with ends("a", "b") as (a, b):
+            await until(lambda: a.ups and b.ups, "connected")
+            assert not a.links.identity.runs_other_version("b")
+            await b.links.close()
+            b.links.identity.build = 5
+            await b.start()
+            await until(lambda: a.links.identity.runs_other_version("b"), "the hello shows the build")
+
+    run(test)
+
+
+@pytest.mark.system
 def test_a_restarted_peer_is_reconnected() -> None:
     async def test() -> None:
         async with ends("a", "b") as (a, b):
