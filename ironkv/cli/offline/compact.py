@@ -38,6 +38,7 @@ from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.files import disk_usage
 from ironkv.cli.offline.create import NOT_DATA, must_be_empty, verify_parts, write_snapshot
 from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.offline.data_source import must_have_all_writes
 from ironkv.cli.output import Report, as_json, counted, line, size
 from ironkv.errors import IronKVError
 from ironkv.raft.messages import Persist, WriteId
@@ -345,6 +346,7 @@ def _without_collector() -> Iterator[None]:
 def _build(node: OfflineNode, folder: Path, report: Report, step: Callable[[str], None]) -> str:
     """Write a new snapshot and journal into `folder`, and verify them. Return the digest in hexadecimal."""
     machine = node.state(progress=report)
+    must_have_all_writes(machine, "start the node, which takes a snapshot once its data is confirmed")
     step("snapshots")
     term = _term(node, machine.applied)
     ahead = node.journal.last_index < machine.applied

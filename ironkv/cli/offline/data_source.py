@@ -15,11 +15,12 @@ from typing import Any, Final, Self
 from ironkv.cli.arguments import UnixMs, WithinEntry
 from ironkv.cli.failure import Refused
 from ironkv.cli.output import Report, note, utc_time
-from ironkv.errors import DamagedEntry
+from ironkv.errors import DamagedEntry, OtherVersion
 from ironkv.hooks.registry import provided
 from ironkv.raft.messages import BATCH, Entry
 from ironkv.state.machine import entry_codec
 from ironkv.state.machine.state_machine import StateMachine
+from ironkv.storage.advice import UPGRADE_GUIDE
 from ironkv.storage.snapshots.store import Manifest
 from ironkv.system.units import as_unix_seconds
 
@@ -43,6 +44,24 @@ def note_understood(option: str, given: int, entry: object, written_ms: int) -> 
 
 def silent(doing: str, done: float | None) -> None:
     """Ignore a progress report. This is the default `Report`."""
+
+
+class FailedWrite(OtherVersion):
+    """A write has failed in a replay, so the rebuilt data may lack a write that was acknowledged."""
+
+
+def must_have_all_writes(machine: StateMachine, otherwise: str = "") -> None:
+    """Raise FailedWrite if a write has failed while `machine` was rebuilt.
+
+    A snapshot or a file of that state would hide the failure for good. `otherwise` says how the operator
+    continues without the write.
+    """
+    if index := machine.suspect_index:
+        fallback = f". If every version fails on it, {otherwise}" if otherwise else ""
+        raise FailedWrite(
+            f"a write in entry {index} fails with this version of IronKV. Another version may have applied "
+            f"and acknowledged it, so use that version ({UPGRADE_GUIDE}){fallback}"
+        )
 
 
 class DataSource(ABC):

@@ -15,6 +15,7 @@ from ironkv.cli import arguments, output
 from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.offline import reset_time
 from ironkv.cli.offline.create import build, founders, must_be_empty
+from ironkv.cli.offline.data_source import must_have_all_writes
 from ironkv.cli.offline.salvage import CONSEQUENCES, SalvagedNode, open_node
 from ironkv.cli.output import as_json, line
 from ironkv.hooks.registry import provided
@@ -112,6 +113,8 @@ def run(options: argparse.Namespace) -> int:
         node.must_be_complete()
         with output.progress(options.quiet) as report:
             machine = node.state(node.last, report)
+        if not options.accept_loss:
+            must_have_all_writes(machine, "add --accept-loss")
         if not node.last:
             raise Refused(
                 f"{options.directory} holds no entries that can be used, so no cluster was created. Use the "

@@ -36,7 +36,7 @@ from typing import Any, NamedTuple
 
 from ironkv.cli.arguments import WithinEntry
 from ironkv.cli.failure import Refused
-from ironkv.cli.offline.data_source import DataSource
+from ironkv.cli.offline.data_source import DataSource, must_have_all_writes
 from ironkv.cli.offline.key_listing import NAMES_MAX, KeyName, print_names
 from ironkv.cli.offline.log_listing import LogLine, commands_in, is_flush, lines_of, written_keys
 from ironkv.cli.offline.undo_report import (
@@ -142,12 +142,12 @@ def replay_without(
     which may end the replay within the entry `last`.
     """
     shortened = _shorten(source, last, at.position) if isinstance(at, WithinEntry) else None
-    if not places and shortened is None:
-        return Undone(source.state(last, report), [], {}, [])
-    if not places and shortened is not None:
-        machine = source.state(last - 1, report)
-        machine.apply(shortened)
-        return Undone(machine, [], {}, [], is_partial=True)
+    if not places:
+        machine = source.state(last if shortened is None else last - 1, report)
+        if shortened is not None:
+            machine.apply(shortened)
+        must_have_all_writes(machine, "leave it out with --without")
+        return Undone(machine, [], {}, [], is_partial=shortened is not None)
     if isinstance(at, WithinEntry) and max(places) > (last, at.position):
         raise Refused(f"--without names a command after {last}:{at.position}, at which the replay ends")
     omissions: list[Omission] = []

@@ -19,7 +19,7 @@ from rich.text import Text
 from ironkv.cli import arguments, output
 from ironkv.cli.failure import WrongUsage
 from ironkv.cli.offline.data_dir import OfflineNode
-from ironkv.cli.offline.data_source import DataSource, open_backup
+from ironkv.cli.offline.data_source import DataSource, FailedWrite, must_have_all_writes, open_backup
 from ironkv.cli.offline.skip import skipped_checksum
 from ironkv.cli.output import Report, as_json, counted, out, styled
 from ironkv.errors import FatalError, TooNew
@@ -54,6 +54,8 @@ class Findings:
     """Whether the only problem is a log that only an older version of IronKV replays."""
     is_too_new: bool = False
     """Whether the first problem is that a newer version has written the data."""
+    has_failed_write: bool = False
+    """Whether the only problem is a write in the log that fails with this version."""
     cluster: str = ""
     node: str = ""
     """Id of the node; empty for a backup."""
@@ -70,6 +72,7 @@ class Findings:
         """Record the error as a problem, and note whether another version is its reason."""
         if not self.problems:
             self.is_too_old = isinstance(fault, TooOld)
+            self.has_failed_write = isinstance(fault, FailedWrite)
             self.is_too_new = any(isinstance(each, TooNew | UnknownData) for each in (fault, fault.__cause__))
         self.problems.append(str(fault))
 
@@ -117,6 +120,8 @@ def _print(found: Sequence[Findings], differences: Sequence[str], behind: Sequen
             verdict = ("TOO OLD", "yellow")
         elif each.is_too_new:
             verdict = ("TOO NEW", "yellow")
+        elif each.has_failed_write:
+            verdict = ("WRITE FAILS", "yellow")
         entries = counted(each.checked_entries, "entry", "entries")
         of = f"  node {each.node}, cluster {each.cluster}, {entries}, "
         snapshots = counted(each.checked_snapshots, "snapshot")
@@ -196,6 +201,8 @@ def _check_states(source: DataSource, found: Findings, report: Report, compared_
     def add_digests(wanted: set[int]) -> None:
         for machine in source.states(wanted, lambda doing, done: report(f"{doing} of {name}", done)):
             index = machine.applied
+            if index == source.committed:
+                must_have_all_writes(machine)
             digest = slot_codec.digest_of_keyspace(machine.keyspace)
             found.digests[index] = digest.hex()
             if index in expected:

@@ -278,7 +278,7 @@ class ReplicaComparison(ReplyReceiver):
             )
 
     def _stop_if_foreign(self) -> None:
-        """Raise FatalError if another version may have applied the failed entry, whatever the peers run now."""
+        """Raise FatalError if another version may have applied the failed entry, and is gone now."""
         index = self._first_failure
         if self._history.is_foreign(index):
             raise FatalError(

@@ -111,7 +111,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )  # fmt: skip
     parser.add_argument(
         "--accept-loss", action="store_true",
-        help="when restoring shards: use older data if a shard or its newest history is missing",
+        help="leave out a write that fails in the replay, and when restoring shards, use older data if a "
+        "shard or its newest history is missing",
     )  # fmt: skip
     parser.add_argument(
         "--history", action="append", default=[], metavar="ID",
@@ -152,7 +153,7 @@ def run(options: argparse.Namespace) -> int:
     with ExitStack() as stack:
         shard = _plan(options, _read_log(options, limit, stack))
         report = stack.enter_context(output.progress(options.quiet))
-        (written,) = write_shards([shard], report)
+        (written,) = write_shards([shard], report, accept_loss=options.accept_loss)
     if options.at is not None and not options.quiet:
         note_understood("--at", options.at, written.manifest.index, written.manifest.stamp_ms)
     _print(options, shard, written)

@@ -492,7 +492,7 @@ def _second_pass(
         )
         for old, shard in shards.items()
     ]
-    written = write_shards(plans, report)
+    written = write_shards(plans, report, accept_loss=options.accept_loss)
     return [
         {
             "name": shard.name, "old_name": old, "slots": format_ranges(shard.slots), "index": manifest.index,

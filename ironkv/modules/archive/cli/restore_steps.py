@@ -29,6 +29,7 @@ from ironkv.cli.offline.create import (
     write_snapshot,
 )
 from ironkv.cli.offline.data_dir import OfflineNode
+from ironkv.cli.offline.data_source import must_have_all_writes
 from ironkv.cli.output import Report
 from ironkv.config.cluster_values import PASSWORD
 from ironkv.modules.archive.store import backup_file
@@ -304,10 +305,12 @@ class WrittenShard(NamedTuple):
     """Names of the users from the former settings. They stay only if the new settings name no users."""
 
 
-def write_shards(shards: Sequence[NewShard], report: Report) -> list[WrittenShard]:
+def write_shards(
+    shards: Sequence[NewShard], report: Report, *, accept_loss: bool = False
+) -> list[WrittenShard]:
     """Make the directories of all shards, or of none. Raises Refused, FatalError, OSError.
 
-    Only one shard is in memory at a time.
+    Only one shard is in memory at a time. With `accept_loss`, a write that fails in the replay is left out.
     """
     written = []
     random = secrets.token_hex(8)
@@ -315,7 +318,7 @@ def write_shards(shards: Sequence[NewShard], report: Report) -> list[WrittenShar
         for shard in shards:
             with scratch_in(shard.nodes) as scratch:
                 snapshots = scratch / "snapshots"
-                manifest = _make_snapshot(shard.make_state or shard.source, snapshots, report)
+                manifest = _make_snapshot(shard.make_state or shard.source, snapshots, report, accept_loss)
                 contents, users = _contents_of(snapshots, manifest)
                 restore_id = restore_id_for(users, random)
                 shard.check(contents.sharding)
@@ -329,7 +332,9 @@ def write_shards(shards: Sequence[NewShard], report: Report) -> list[WrittenShar
     return written
 
 
-def _make_snapshot(state: ReplaySection | MakeState, path: Path, report: Report) -> Manifest:
+def _make_snapshot(
+    state: ReplaySection | MakeState, path: Path, report: Report, accept_loss: bool
+) -> Manifest:
     """Write a state as the only snapshot of a new LMDB environment in `path`."""
     if not isinstance(state, ReplaySection):
         machine, term = state(report)
@@ -339,6 +344,8 @@ def _make_snapshot(state: ReplaySection | MakeState, path: Path, report: Report)
         with state.start() as reader:  # a backup without later entries is copied, and need not be decoded
             return _unpack(reader, path, report)
     with closing(machine.keyspace):
+        if not accept_loss:
+            must_have_all_writes(machine, "restore with --accept-loss")
         return write_snapshot(path, machine, term, report)
 
 
