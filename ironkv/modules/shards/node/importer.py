@@ -32,6 +32,7 @@ from ironkv.modules.shards.machine.effects import (
     size_of_part,
 )
 from ironkv.modules.shards.node.directory import Directory
+from ironkv.modules.shards.node.export import SKEW_MAX_MS
 from ironkv.modules.shards.node.messages import Envelope, PartAck, PartOffer, needs_level
 from ironkv.modules.shards.node.own_log import OwnLog
 from ironkv.modules.shards.state.shard_map import Move, ShardMember
@@ -142,6 +143,9 @@ class Importer:
             return "the target shard is still migrating from a Redis server: finish the migration first"
         if offer.level > keyspace.feature_level:
             return needs_level(offer.level, keyspace.feature_level)
+        # This shard would adopt the part's time. The source has compared the clocks only before the freeze.
+        if offer.part.frozen_at_ms > self._group.leader_time_ms() + SKEW_MAX_MS:
+            return "the clock of the source shard has jumped ahead of the target's during the move"
         # Do not begin while the shards have different users or functions: clients that follow their keys
         # would fail to log in, or to call a function. But if the slots are frozen, unfreezing them comes
         # first.

@@ -66,6 +66,28 @@ def test_move_goes_on_when_the_clocks_agree_again(shards: Shards, first: Shard) 
     shards.wait_for_moves()
 
 
+@pytest.mark.extended
+def test_the_target_does_not_adopt_a_clock_that_jumps_after_the_freeze(
+    shards: Shards, first: Shard, second: Shard
+) -> None:
+    shards.move(str(slot_of(b"b")), second)
+    assert second.ask("SET b 1 EX 600") == first.ask("SET a 1") == [b"OK"]
+    begin(shards, second, without_last_part)
+    assert first.sharding.is_frozen
+    for node in first.nodes.values():
+        node.wall_off_ms = 3_600_000.0
+    shards.advance(200)
+    assert first.ask("SET c 1") == [b"OK"]
+    first.elect(first.followers()[0].id)  # the next leader sends the keys with its present time
+    shards.passes = lambda envelope, to: True
+    shards.advance(3_000)
+    assert second.ask("GET b") == [b"1"]
+    assert first.ask("GET a") == [b"1"]  # the slot has thawed, and the move waits for the clocks
+    for node in second.nodes.values():
+        node.wall_off_ms = 3_600_000.0
+    shards.wait_for_moves()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("later", ["source", "target"])
 def test_move_says_when_a_clock_that_was_ahead_will_agree(shards: Shards, first: Shard, later: str) -> None:
