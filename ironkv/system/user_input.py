@@ -59,8 +59,8 @@ def parse_float(text: str) -> float | str:
 
 
 def separate_pem_blocks(text: bytes) -> bytes:
-    """Begin each certificate or key on a new line. `cat` joins two files if the first lacks a line break."""
-    return re.sub(rb"(?<=-----)[ \t]*(?:\xef\xbb\xbf)?(?=-----BEGIN )", b"\n", text)
+    """End each certificate or key with a line break. `cat` joins two files if the first lacks one."""
+    return re.sub(rb"(-----END [A-Z0-9 ]+-----)[ \t]*+(?:\xef\xbb\xbf)?+(?=[^\r\n])", rb"\1\n", text)
 
 
 @contextlib.contextmanager

@@ -14,7 +14,11 @@ def authorities():
     return trustme.CA(), trustme.CA()
 
 
-@pytest.mark.parametrize("between", [b"", b" ", b"\xef\xbb\xbf"], ids=["nothing", "a blank", "a BOM"])
+@pytest.mark.parametrize(
+    "between",
+    [b"", b" ", b"\xef\xbb\xbf", b"subject=CN=ca\n", b"# Issuer: CN=ca\n"],
+    ids=["nothing", "a blank", "a BOM", "the text of openssl", "a comment"],
+)
 def test_blocks_that_are_joined_without_a_line_break(tmp_path: Path, authorities, between: bytes) -> None:
     file = tmp_path / "joined.pem"
     file.write_bytes(between.join(each.cert_pem.bytes().strip() for each in authorities))
