@@ -168,6 +168,32 @@ def test_a_single_server_keeps_a_write_that_fails_after_its_upgrade(
     assert cluster.leader().client().ask("LRANGE jobs 0 -1") == [[b"job"]]
 
 
+def test_a_second_upgrade_keeps_a_write_from_the_time_of_the_rollback(
+    make_cluster: Maker, buggy: set[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Version 1.0.0rc2 leaves the two files as the newer version has written them."""
+    cluster = founded(make_cluster, 1)
+    settings_of = cluster._settings
+
+    def with_hold(name: str) -> Any:
+        settings = settings_of(name)
+        settings.cluster.hold_feature_level = True
+        return settings
+
+    monkeypatch.setattr(feature_level, "OLDEST_PEER", versions.OLD)
+    monkeypatch.setattr(cluster, "_settings", with_hold)
+    assert not restart_exits(cluster, versions.NEW, "node1")
+    files = {file: file.read_bytes() for file in (cluster.path / "node1").glob("*version")}
+    assert not restart_exits(cluster, versions.OLD, "node1")
+    assert cluster.leader().client().ask("RPUSH jobs job") == [1]
+    for file, content in files.items():
+        file.write_bytes(content)
+    buggy.add(versions.NEW)
+    assert restart_exits(cluster, versions.NEW, "node1") == {"node1"}
+    (cluster.path / "node1" / FOREIGN_FILE).unlink()
+    assert not restart_exits(cluster, versions.NEW, "node1")
+
+
 def test_a_passing_failure_costs_one_restart(make_cluster: Maker, buggy: set[int]) -> None:
     cluster = founded(make_cluster, 1)
     assert cluster.leader().client().ask("RPUSH jobs job") == [1]

@@ -100,6 +100,7 @@ class ReplicaComparison(ReplyReceiver):
             group.persistence.directory.path,
             f"{VERSION.decode()}, feature level {feature_level.LEVEL}",
             group.persistence.journal.last_index,
+            may_roll_back=group.settings.cluster.hold_feature_level,
         )
         group.events.role_changed.subscribe(self._note_leader)
         group.persistence.on_hashed = self.hashed

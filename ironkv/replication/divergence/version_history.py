@@ -57,13 +57,19 @@ BUILD: Final = zlib.crc32(OWN_VERSION.encode())
 class VersionHistory:
     """The foreign entries of one data directory."""
 
-    def __init__(self, directory: Path, version: str, last_index: int) -> None:
-        """Read the files, and update them if `version` is new here. `last_index` is the end of the log."""
+    def __init__(self, directory: Path, version: str, last_index: int, *, may_roll_back: bool) -> None:
+        """Read the files, and update them if `version` is new here. `last_index` is the end of the log.
+
+        With `may_roll_back`, the previous version may have run here since the files were written, and version
+        1.0.0rc2 leaves no sign of that. So `version` counts as new, unless `FOREIGN_FILE` was deleted.
+        """
         self._directory = directory
         stored = self._read(FOREIGN_FILE)
         self._last_foreign = int(stored) if stored.isdigit() else 0
         self._version = version
-        self._is_all_foreign = self._read(VERSION_FILE) != version.encode()
+        self._is_all_foreign = self._read(VERSION_FILE) != version.encode() or (
+            may_roll_back and bool(stored)
+        )
         self.follow_own_version(last_index)
 
     def follow_other_version(self) -> None:
