@@ -516,13 +516,17 @@ class RedisImporter(Feature, ReplyReceiver):
         writes = None
         # The end of a transfer creates the search indexes, which may need as much memory as the keys.
         if received.kind in (EffectKind.FOLLOW, EffectKind.COMMANDS) and state is not None:
-            # The database is out of date while earlier parts are in flight. That does no harm: only the
-            # draft uses it, which waits until those parts are applied.
+            # The database is out of date while earlier parts are in flight. That does little harm: the
+            # draft, and any refusal, wait until those parts are applied.
             writes = PartWrites(
                 received.values[3], state.database, self.settings.limits.max_json_document_bytes
             )
             cost = writes.of_requests
-        if not (writes and writes.depend_on_state) and admission.machine_has_room(cost):
+        if (
+            not (writes and writes.depend_on_state)
+            and admission.machine_has_room(cost)
+            and (writes is None or writes.has_room_for_tables(self.keyspace, admission))
+        ):
             return cost.memory
         if self.pending or self._waits_for_script():
             return None
@@ -536,7 +540,11 @@ class RedisImporter(Feature, ReplyReceiver):
             return has_room
 
         admission.before_run()
-        if writes is not None and writes.dry_run(self.keyspace, admission, take):
+        if (
+            writes is not None
+            and writes.has_room_for_tables(self.keyspace, admission)
+            and writes.dry_run(self.keyspace, admission, take)
+        ):
             return taken
         self._after(link, str(writes.too_large) if writes and writes.too_large.count else NO_MEMORY, True)
         return None
