@@ -8,6 +8,10 @@ the value in effect, even one from CONFIG SET. Files that are unchanged undo not
     1gb                    1gb
     1gb      4gb           4gb, also after a restart
     2gb                    2gb, once a majority has restarted
+
+A value in the files can also become that of a majority without any edit, when `ironkv recover` or a change of
+members leaves only the nodes that have it. So it replaces the value in effect only if one of these nodes got
+it after the setting's last change (`_is_outdated`).
 """
 
 from collections import Counter
@@ -35,7 +39,7 @@ class NodeValues:
     """The values that CONFIG SET has given to this node alone, below the level `CLUSTER_SETTINGS`."""
     restore_id: str = ""
     had: Collection[bytes] = ()
-    """Digests of the cluster's values of the files with which this node has run (`digests_had`)."""
+    """Digests that record with which of the cluster's values this node has run (`digests_had`)."""
 
     def own(self, key: str) -> bytes | None:
         """Return the value that the node uses unless the cluster has one."""
@@ -118,12 +122,19 @@ def _after_edits(before: ClusterSettings, count: _Count, named: Set[str]) -> Ado
         if wanted == former:
             # A minority names a setting that nobody has set yet. From now on, it uses the default, too.
             shared.setdefault(key, SharedSetting(SettingSource.FILES, None, None))
-        elif any(node.of_files.get(key) == wanted and is_edit(before, node, key) for node in count.voting):
+            continue
+        agreeing = [node for node in count.voting if node.of_files.get(key) == wanted]
+        if any(is_edit(before, node, key) for node in agreeing):
             shared[key] = SharedSetting(SettingSource.FILES, wanted, wanted)
             edited.append(key)
-            outvoted = [each for each in outvoted if each != _digest(key, wanted)]
-            if former is not None and count.needed > 1:  # a single voter may take its own edit back
-                outvoted.append(_digest(key, former))
+        elif _is_commanded(before, key) and any(_has_new_value(before, node, key) for node in agreeing):
+            # CONFIG SET came later than these files. Only note them, so that their next edit counts.
+            shared[key] = shared[key]._replace(of_files=wanted)
+        else:
+            continue
+        outvoted = [each for each in outvoted if each != _digest(key, wanted)]
+        if former is not None and count.needed > 1:  # a single voter may take its own edit back
+            outvoted.append(_digest(key, former))
     return Adoption(replace(before, shared=shared, outvoted=tuple(outvoted[-OUTVOTED_MAX:])), tuple(edited))
 
 
@@ -140,7 +151,12 @@ def _with_equal_values(settings: ClusterSettings, nodes: Collection[NodeValues])
 
 
 def is_edit(settings: ClusterSettings, node: NodeValues, key: str) -> bool:
-    """Return whether somebody has edited a setting in a node's files, and the cluster has not adopted that.
+    """Return whether somebody has edited a setting in a node's files since the setting's last change."""
+    return _has_new_value(settings, node, key) and not _is_outdated(settings, node, key)
+
+
+def _has_new_value(settings: ClusterSettings, node: NodeValues, key: str) -> bool:
+    """Return whether a node's files have a value that the cluster has neither adopted nor left behind.
 
     Files that would go back to the default, or to a value that several voters have replaced, have probably
     only missed an edit. They count as an edit if the node has had the present value.
@@ -153,13 +169,38 @@ def is_edit(settings: ClusterSettings, node: NodeValues, key: str) -> bool:
     return not is_former or present == DIFFERENT or _digest(key, present) in node.had
 
 
+def _is_outdated(settings: ClusterSettings, node: NodeValues, key: str) -> bool:
+    """Return whether the cluster has changed a setting since the node first ran with its present files."""
+    seen, seen_with = _marks(settings, node, key)
+    return seen in node.had and seen_with not in node.had
+
+
 def digests_had(settings: ClusterSettings, node: NodeValues) -> set[bytes]:
-    """Return the new `NodeValues.had`: the cluster's values of the files that the node has, or has had."""
-    return {
-        digest
-        for key, each in settings.shared.items()
-        if (digest := _digest(key, each.of_files)) in node.had or node.of_files.get(key) == each.of_files
-    }
+    """Return the new `NodeValues.had`.
+
+    It has the cluster's values of the files that the node has, or has had, and the `_marks` of the node's
+    other values.
+    """
+    had = set()
+    for key, each in settings.shared.items():
+        is_adopted = node.of_files.get(key) == each.of_files
+        if (digest := _digest(key, each.of_files)) in node.had or is_adopted:
+            had.add(digest)
+        if not is_adopted:
+            seen, seen_with = _marks(settings, node, key)
+            had |= {seen} if _is_outdated(settings, node, key) else {seen, seen_with}
+    return had
+
+
+def _marks(settings: ClusterSettings, node: NodeValues, key: str) -> tuple[bytes, bytes]:
+    """Return a digest of a node's value of the files, and one of that together with the cluster's value."""
+    seen = _digest(f"own {key}", node.of_files.get(key))
+    value = settings.shared[key].value if key in settings.shared else None
+    return seen, _digest(f"{seen.hex()} {_is_commanded(settings, key)}", value)
+
+
+def _is_commanded(settings: ClusterSettings, key: str) -> bool:
+    return key in settings.shared and settings.shared[key].source is SettingSource.COMMAND
 
 
 def _digest(key: str, value: bytes | None) -> bytes:

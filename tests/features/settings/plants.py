@@ -28,6 +28,13 @@ PLANTS = (
         TESTS,
     ),
     Plant(
+        "settings: files that are older than the last change undo it",
+        RULES,
+        " and not _is_outdated(settings, node, key)",
+        "",
+        TESTS,
+    ),
+    Plant(
         "settings: one node's first edit takes effect on that node",
         RULES,
         "shared.setdefault(key, SharedSetting(SettingSource.FILES, None, None))",

@@ -374,3 +374,57 @@ def test_upgrade_shares_what_is_equal_and_keeps_the_commands_before_it(make_clus
     assert health(cluster.nodes["node2"])["settings_from_node_command"] == "limits.maxclients"
     restart(cluster, "node3", timeout=5)
     assert shown(cluster, "timeout") == ["1"] * 3
+
+
+# -- files that are older than the last change
+
+
+def leave_alone(cluster: Cluster, name: str, **server: object) -> None:
+    """Remove all other members, and restart the remaining one with these files."""
+    for other in sorted({*cluster.nodes} - {name}):
+        assert ask(cluster, f"RAFT REMOVE {other}") == [b"OK"]
+        cluster.crash(other)
+    cluster.advance(2_500)
+    cluster.crash(name)
+    cluster.server = server
+    cluster.boot(name).advance(2_500)
+
+
+@pytest.mark.parametrize("timeouts", [(3, 1, 1), (3, 2, 1), (3, 0, 0)])
+@pytest.mark.parametrize("change", ["command", "edit"])
+def test_node_that_differed_at_the_upgrade_undoes_no_later_change(
+    make_cluster: Maker, timeouts: tuple[int, ...], change: str
+) -> None:
+    cluster = before_upgrade(make_cluster, *timeouts)
+    for name, timeout in zip(cluster.names, timeouts, strict=True):
+        upgrade(cluster, name, timeout=timeout)
+    if change == "command":
+        ask(cluster, "CONFIG SET timeout 9")
+    else:
+        restart(cluster, "node2", "node3", timeout=9)
+    leave_alone(cluster, "node1", timeout=3)
+    assert shown(cluster, "timeout") == ["9"]
+    restart(cluster, "node1", timeout=4)
+    assert shown(cluster, "timeout") == ["4"]
+
+
+def test_edit_of_a_minority_undoes_no_later_command(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, timeout=100)
+    restart(cluster, "node1", timeout=300)
+    ask(cluster, "CONFIG SET timeout 200")
+    leave_alone(cluster, "node1", timeout=300)
+    assert shown(cluster, "timeout") == ["200"]
+    restart(cluster, "node1", timeout=100)
+    assert shown(cluster, "timeout") == ["100"]
+
+
+def test_node_that_was_down_knows_that_its_edit_is_older_than_the_command(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, timeout=100)
+    restart(cluster, "node2", timeout=300)
+    cluster.crash("node2")
+    ask(cluster, "CONFIG SET timeout 200")
+    cluster.boot("node2").advance(2_500)
+    assert ask(cluster, "RAFT REMOVE node3") == [b"OK"]
+    cluster.crash("node3")
+    leave_alone(cluster, "node2", timeout=300)
+    assert shown(cluster, "timeout") == ["200"]
