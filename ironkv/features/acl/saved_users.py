@@ -2,7 +2,8 @@
 
 Suppose that all files have a user, and that ACL DELUSER and ACL SAVE remove it from only the leader's file.
 At the next restart, the other files would be a majority, and could bring the user back (`edited_users`). So
-the command succeeds only if it has replaced the files of a majority of the voters.
+the command succeeds only if it has replaced the files of all members. Those of a majority are not enough,
+because the remaining file is a majority after `ironkv recover`, or together with that of a replaced machine.
 """
 
 import os
@@ -17,7 +18,6 @@ from typing import Any, Final
 from ironkv.errors import LOADING, CommandError
 from ironkv.features.acl.acl_file import check_saveable
 from ironkv.features.acl.first_users import NO_FILE, FirstUsers
-from ironkv.raft.voters import majority
 from ironkv.replication.peers.channel import PeerMessage
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
@@ -152,10 +152,8 @@ class UserSaving(Feature):
         saving = self._savings.pop(number, None)
         if saving is None:
             return
-        voters = self.group.driver.core.configuration.voters
-        failures = saving.failures
-        if len(voters & saving.saved) < majority(len(voters)):
-            failures = dict.fromkeys(voters - saving.saved, "no answer") | failures
+        members = self.group.driver.core.configuration.everybody
+        failures = dict.fromkeys(members - saving.saved, "no answer") | saving.failures
         if not failures:
             saving.reply.resolve(OK)
             return

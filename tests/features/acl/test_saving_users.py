@@ -41,7 +41,9 @@ def cluster(make_cluster: Maker, tmp_path: Path) -> Cluster:
 def test_saved_revocation_survives_a_restart(cluster: Cluster, at: str, down: tuple[str, ...]) -> None:
     for name in down:
         cluster.crash(name)
-    assert cluster.nodes[at].client().ask("ACL SAVE") == [b"OK"]
+    (reply,) = cluster.nodes[at].client().ask("ACL SAVE")
+    # The file of node3 still has the user, and one more such file would be a majority.
+    assert reply.endswith("(node3: no answer)") if down else reply == b"OK"
     for name in down:
         cluster.boot(name)
     restart(cluster)

@@ -91,10 +91,10 @@ PLANTS = (
         SAVING,
     ),
     Plant(
-        "ACL SAVE: the files of a minority are enough",
+        "ACL SAVE: the files of the nodes that answer are enough",
         "features/acl/saved_users.py",
-        "if len(voters & saving.saved) < majority(len(voters)):",
-        "if False:",
+        'dict.fromkeys(members - saving.saved, "no answer") | ',
+        "",
         SAVING,
     ),
 )
