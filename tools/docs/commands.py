@@ -58,7 +58,7 @@ DIFFERING: Final = {
     "CLIENT INFO": "without `watch`, `io-thread`, and the counters of bytes and commands",
     "CLIENT HELP, MODULE HELP": "lists the subcommands that IronKV has",
     "COMMAND DOCS": "summaries and names of arguments differ, and there is no `history`",
-    "ACL SAVE": "in a cluster, writes the ACL file of every connected node, and cannot run in a transaction",
+    "ACL SAVE": "in a cluster, writes the ACL files of all nodes, fails if one is down, and cannot run in a transaction",
     "CONFIG GET": "only the parameters that IronKV has",
     "HGETALL, HKEYS, HVALS": "if a small hash has fields with a TTL, the order of the fields differs from Redis",
     "LSET": "an index that needs more than 32 bits is out of range, where Redis truncates it",

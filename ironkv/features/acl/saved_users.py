@@ -1,4 +1,4 @@
-"""ACL SAVE: writes the cluster's users to the ACL file of every connected node.
+"""ACL SAVE: writes the cluster's users to the ACL file of every node.
 
 Suppose that all files have a user, and that ACL DELUSER and ACL SAVE remove it from only the leader's file.
 At the next restart, the other files would be a majority, and could bring the user back (`edited_users`). So
@@ -9,6 +9,7 @@ because the remaining file is a majority after `ironkv recover`, or together wit
 import os
 import secrets
 import stat
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
@@ -22,10 +23,11 @@ from ironkv.replication.peers.channel import PeerMessage
 from ironkv.resp.quoting import decode_text
 from ironkv.resp.replies import OK, Reply
 from ironkv.server.client import Client
+from ironkv.server.extension_point import ExtensionPoint
 from ironkv.server.feature import Feature, serves
 from ironkv.server.server import Server
 from ironkv.state.commands.acl.users import Accounts
-from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.reply_future import ReplyFuture, both_of
 from ironkv.state.commands.table import Args
 from ironkv.state.tables.feature_level import CLUSTER_SETTINGS, INITIAL
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER, User
@@ -71,6 +73,10 @@ class UserSaving(Feature):
         self._savings: dict[int, _Saving] = {}
         # A late answer to an earlier process of this node must not pass for that to a new request.
         self._numbers = count(secrets.randbits(48))
+        self.save_at_first_shard = ExtensionPoint[Callable[[Client], ReplyFuture | None]](
+            "UserSaving.save_at_first_shard", lambda client: None
+        )
+        """Hook that passes ACL SAVE on to the first shard, whose files decide. None if this is no other."""
         self.group.channel.on(SaveUsers, self._on_request)
         self.group.channel.on(SavedUsers, self._on_answer)
 
@@ -96,7 +102,8 @@ class UserSaving(Feature):
         self.group.scheduler.call_soon(
             partial(self.group.confirm, contained, patience_ms=self.group.timeout_ms)
         )
-        return reply
+        first = self.save_at_first_shard.current(client)
+        return reply if first is None else both_of(reply, first)
 
     def _current_users(self) -> dict[bytes, User]:
         return {DEFAULT_NAME: DEFAULT_USER, **self._accounts.defined}

@@ -41,7 +41,7 @@ from ironkv.state.commands.admin.config import (
     sets_shared,
 )
 from ironkv.state.commands.admin.config_parameters import PARAMETERS, Password, Threshold
-from ironkv.state.commands.reply_future import ReplyFuture
+from ironkv.state.commands.reply_future import ReplyFuture, both_of
 from ironkv.state.commands.scripting.effects import SETTINGS_SET
 from ironkv.state.commands.table import Args, Command, every, find
 from ironkv.state.machine.items import Effects, cost_of_size
@@ -259,7 +259,7 @@ class ConfigCommands(Feature):
         owner = self.server.writes.user_changes.receiver(client)
         reply = self.server.barriers.everywhere(owner.future)
         if request.logged and is_shard:
-            reply = _both(reply, self.submit.current(client, request.logged))
+            reply = both_of(reply, self.submit.current(client, request.logged))
         self.group.submit_item(owner, item, cost_of_size(item.size), client.db_index)
         return reply
 
@@ -293,22 +293,6 @@ class ConfigCommands(Feature):
         self._in_effect.note_rewritten(of_cluster)
         self._edits.count_votes()
         return OK
-
-
-def _both(first: ReplyFuture, second: ReplyFuture) -> ReplyFuture:
-    """Return a future for the outcome of two changes in different logs: OK, or else an error."""
-    both = ReplyFuture()
-    both.waits = False
-    replies: list[Reply] = []
-
-    def note(reply: Reply) -> None:
-        replies.append(reply)
-        if len(replies) == 2:
-            both.resolve(next((each for each in replies if isinstance(each, Exception)), OK))
-
-    first.then(note)
-    second.then(note)
-    return both
 
 
 def _check_open_files(maxclients: object) -> None:

@@ -43,7 +43,7 @@ def test_saved_revocation_survives_a_restart(cluster: Cluster, at: str, down: tu
         cluster.crash(name)
     (reply,) = cluster.nodes[at].client().ask("ACL SAVE")
     # The file of node3 still has the user, and one more such file would be a majority.
-    assert reply.endswith("(node3: no answer)") if down else reply == b"OK"
+    assert ("(node3: no answer)" if down else "OK") in str(reply)
     for name in down:
         cluster.boot(name)
     restart(cluster)

@@ -43,6 +43,7 @@ class ShardsPart(ModulePart):
             features.config,
             authorizer.accounts,
             authorizer.stale_logins,
+            features.user_saving,
         )
         self.shards = Shards(server, neighbours)
         self.growth_check = GrowthCheck(server, authorizer, features.scripts.runner, self.shards.unjoined)

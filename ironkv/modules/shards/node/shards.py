@@ -43,6 +43,7 @@ from ironkv.state.slots import SLOTS, slot_of
 from ironkv.state.tables.table import Table
 
 if TYPE_CHECKING:
+    from ironkv.features.acl.saved_users import UserSaving
     from ironkv.features.acl.stale_logins import StaleLogins
     from ironkv.features.blocking.blocking import Blocking
     from ironkv.features.management.config import ConfigCommands
@@ -67,6 +68,7 @@ class Neighbours(NamedTuple):
     config: ConfigCommands
     accounts: Accounts
     stale_logins: StaleLogins
+    user_saving: UserSaving
 
 
 class Shards(Feature, Observer):
@@ -88,6 +90,7 @@ class Shards(Feature, Observer):
         """Links of each `ShardNode` so far. The links of a closed one close when they are idle."""
         self.unjoined = Unjoined(server.clients)
         neighbours.config.submit.provide(self._submit_settings)
+        neighbours.user_saving.save_at_first_shard.provide(self._save_at_first_shard)
         server.writes.beyond_group.provide(self._wait_for_other_shards)
         neighbours.stale_logins.add_doubt(lambda: self.node is not None and self.node.contact.is_late())
         self.keyspace.observers.add(self, tables=[SHARDING])
@@ -131,6 +134,11 @@ class Shards(Feature, Observer):
         if self.node is None:
             return self.server.writes.submit_everywhere(client, args)
         return self.node.shared.submit(client, args)
+
+    def _save_at_first_shard(self, client: Client) -> ReplyFuture | None:
+        if self.node is None or self.node.own.sharding.is_first:
+            return None
+        return self.node.shared.submit(client, [b"ACL", b"SAVE"])
 
     def _wait_for_other_shards(self, args: Args, future: ReplyFuture) -> ReplyFuture:
         if self.node is None or not find(args).changes_users:

@@ -416,7 +416,7 @@ class FirstShardCommands:
 
 def _is_shared(args: Args) -> bool:
     try:
-        return bool(args) and find(args).for_all_shards
+        return bool(args) and (find(args).for_all_shards or find(args).name == "ACL|SAVE")
     except CommandError:  # the other node runs a newer version
         return False
 
