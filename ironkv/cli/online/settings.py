@@ -14,7 +14,7 @@ from ironkv.cli.failure import Refused, WrongUsage
 from ironkv.cli.online.connection_options import add_options, endpoints_from
 from ironkv.cli.online.shard_queries import read_cluster
 from ironkv.config.cluster_values import PASSWORD
-from ironkv.config.parameters import ALIASES, Setting
+from ironkv.config.parameters import ALIASES, OutputBufferLimits, Setting
 from ironkv.state.commands.admin.config_parameters import PARAMETERS, Password, Threshold
 from ironkv.state.tables.feature_level import CLUSTER_SETTINGS
 
@@ -27,8 +27,10 @@ SOURCES: Final = {
     "user": "user `default`",
 }
 """Words for the sources that INFO reports as `settings_from_SOURCE`."""
-_NAMES: Final = {PASSWORD: "requirepass"} | {
-    parameter.key: name for name, parameter in reversed(PARAMETERS.items()) if isinstance(parameter, Setting)
+_NAMES: Final = {
+    PASSWORD: "requirepass",
+    **dict.fromkeys(OutputBufferLimits.PUBSUB, "client-output-buffer-limit"),
+    **{each.key: name for name, each in reversed(PARAMETERS.items()) if isinstance(each, Setting)},
 }
 """Names of CONFIG GET by `section.key`."""
 
@@ -66,6 +68,20 @@ def add_commands(commands: arguments.Commands) -> None:
 def _canonical(name: str) -> str:
     name = name.lower()
     return ALIASES.get(name) or _NAMES.get(name, name)
+
+
+def commanded_values(nodes: Sequence[NodeStatus]) -> dict[str, str]:
+    """Return the values that CONFIG SET has given to the settings of one cluster or shard, by name.
+
+    The nodes need the INFO section `health`, and all parameters. A node with an override does not list that
+    setting, so the value comes from another node.
+    """
+    return {
+        name: node.config[name]
+        for node in sorted(nodes, key=lambda node: node is leader_of(nodes))
+        for name in map(_canonical, node.info.get("settings_from_command", "").split())
+        if name in node.config
+    }
 
 
 def _belongs_to_cluster(name: str) -> bool:
@@ -205,6 +221,12 @@ def _targets(
     local: list[tuple[str, str]],
 ) -> list[_Target]:
     """Return the requests: one for each shard with all pairs, and one for each other node. Raises Refused."""
+    if len(shards) > 1 and ("requirepass", "") in replicated:
+        # The first request would return the other shards to the password of their files, and end this login.
+        raise Refused(
+            "all shards must get an empty requirepass at the same time, so nothing was changed: send "
+            '`CONFIG SET requirepass ""` through a proxy'
+        )
     of_shards = []
     of_nodes: list[_Target] = []
     for number, (shard, nodes) in enumerate(shards.items()):
@@ -213,7 +235,7 @@ def _targets(
         if first is None:
             raise Refused(f"no node of the shard {shard} answers, so nothing was changed")
         # Only one shard gets a new password, and passes it on. That comes last, as it revokes this login.
-        pairs = [pair for pair in replicated if not (number and pair[0] == "requirepass" and pair[1])] + local
+        pairs = [pair for pair in replicated if not (number and pair[0] == "requirepass")] + local
         of_shards.append(_Target(_label(shard, first), (first.host, first.port, first.id), pairs))
         of_nodes += (
             _Target(_label(shard, node), (node.host, node.port, node.id), local)

@@ -6,11 +6,13 @@ again resumes watching.
 """
 
 import argparse
+import shlex
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from itertools import chain
 from typing import Final
 
 from ironkv.admin.client import shard_status
@@ -21,6 +23,8 @@ from ironkv.admin.client.shard_status import ShardingStatus
 from ironkv.cli import arguments, output
 from ironkv.cli.advice import with_connection
 from ironkv.cli.failure import Refused, confirm
+from ironkv.cli.online.node_queries import read_status
+from ironkv.cli.online.settings import commanded_values
 from ironkv.modules.feeds.client import FeedInfo, list_feeds
 from ironkv.modules.shards import client as shards
 from ironkv.modules.shards.cli import shard_plan, shard_requirements
@@ -149,6 +153,36 @@ def check_new(first: ClusterClient, new: ClusterClient) -> None:
     steps += shard_requirements.steps_to_join(ours, theirs)
     steps += shard_requirements.steps_to_equal_access(first, new)
     _require(new, steps)
+
+
+def settings_to_copy(options: argparse.Namespace, first: ClusterClient, new: ClusterClient) -> dict[str, str]:
+    """Return the values of CONFIG SET that a new shard has missed, and name them.
+
+    Its files may still have the former values, such as an eviction policy that would delete keys.
+    """
+    ours, theirs = (
+        commanded_values(read_status(each.access, "raft", "health", parameters=["*"]))
+        for each in (first, new)
+    )
+    # The first shard distributes these two by itself.
+    left_out = {*theirs, "requirepass", "notify-keyspace-events"}
+    values = {name: value for name, value in ours.items() if name not in left_out}
+    if values:
+        listed = ", ".join(f"{name} {shlex.quote(value)}" for name, value in values.items())
+        say(options, f"{new.name} gets the values that CONFIG SET has given to {first.name}: {listed}.")
+    return values
+
+
+def copy_settings(new: ClusterClient, values: Mapping[str, str]) -> None:
+    """Send the result of `settings_to_copy` to the new shard. Raises Refused."""
+    try:
+        if values:
+            new.call("CONFIG", "SET", *chain.from_iterable(values.items()))
+    except ErrorReply as error:
+        raise Refused(
+            f"{new.name} is not added, because it refuses a setting: {error}. To give it a value of its own, "
+            "send CONFIG SET to it, and repeat this command"
+        ) from error
 
 
 def _is_at(shard: shard_status.ShardInfo | None, cluster: ClusterClient) -> bool:

@@ -4,7 +4,7 @@ import argparse
 import contextlib
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, replace
 from typing import Any, Final
@@ -304,7 +304,8 @@ def add(options: argparse.Namespace) -> int:
             return _add_running(options, first, new)
 
 
-def _join(first: ClusterClient, new: ClusterClient) -> None:
+def _join(first: ClusterClient, new: ClusterClient, settings: Mapping[str, str]) -> None:
+    shard_changes.copy_settings(new, settings)
     status = shards.join(first, new)
     shards.wait_until_known(status, first.access)
     shards.wait_for_proxies_to_join(status, new.name, first.access)
@@ -326,12 +327,13 @@ def _add_running(options: argparse.Namespace, first: ClusterClient, new: Cluster
         shard_changes.say_founding(options, first)
     say(options, f"{new.name} at {new.access.host}:{new.access.port} becomes a shard without slots.")
     say(options, f"Its users, functions and encoding limits are replaced by those of {first.name}.")
+    settings = shard_changes.settings_to_copy(options, first, new)
     for cluster in (new, first) if status is None else (new,):
         if nodes := shard_requirements.without_setting(cluster):
             say(options, shard_changes.NO_SETTING.format(name=cluster.name, nodes=", ".join(nodes)))
     if not options.dry_run:
         confirm(options, f"Add {new.name}?")
-        _join(first, new)
+        _join(first, new, settings)
     return _added(options, new.name)
 
 
@@ -347,7 +349,7 @@ def _add_local(options: argparse.Namespace, first: ClusterClient, directory: Clu
             confirm(options, f"Add {name}?")
         with arguments.commentary(options), sharding.started(directory, name) as new:
             shard_changes.check_new(first, new)
-            _join(first, new)
+            _join(first, new, shard_changes.settings_to_copy(options, first, new))
     return _added(options, name)
 
 
