@@ -20,6 +20,8 @@ MAXMEMORY: Final = "limits.maxmemory"
 MAXCLIENTS: Final = "limits.maxclients"
 EVENTS: Final = "server.notify_keyspace_events"
 PROTECTED_MODE: Final = "server.protected_mode"
+ADOPTED_FILE: Final = "adopted-settings"
+"""File of a data directory that records with which of the cluster's values the node has run."""
 
 type Values = dict[str, bytes]
 """Values by `section.key`."""

@@ -10,7 +10,7 @@ A node that is loading uses its own files, because the entries that it replays m
 import logging
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any
 
 from ironkv.config import cluster_values
 from ironkv.config.cluster_values import EVENTS, MAXCLIENTS, MAXMEMORY, PASSWORD, Values
@@ -29,8 +29,6 @@ from ironkv.system.open_files import raise_open_files_limit
 
 log = logging.getLogger(__name__)
 
-FILE: Final = "adopted-settings"
-
 
 class SettingsInEffect(Feature, Observer):
     """Keeps this node's `Settings` equal to the cluster's, and knows what the node has of its own."""
@@ -38,7 +36,7 @@ class SettingsInEffect(Feature, Observer):
     def __init__(self, server: Server, lineage: Lineage) -> None:
         super().__init__(server)
         self._lineage = lineage
-        self._last_adopted = LastAdopted(self.group.persistence.directory.path / FILE)
+        self._last_adopted = LastAdopted(self.group.persistence.directory.path / cluster_values.ADOPTED_FILE)
         self._own = NodeValues(cluster_values.encoded(self.settings.given))
         self.overrides = cluster_values.overrides(self.settings)
         self._values: dict[str, bytes | None] = dict(self._own.of_files)
