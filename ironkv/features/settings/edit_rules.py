@@ -20,13 +20,15 @@ from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from typing import Final, NamedTuple
 
-from ironkv.config.cluster_values import PASSWORD, PROTECTED_MODE, Values
+from ironkv.config.cluster_values import MAXMEMORY, PASSWORD, PROTECTED_MODE, Values
 from ironkv.raft.voters import majority
 from ironkv.state.tables.cluster_settings import DIFFERENT, ClusterSettings, SettingSource, SharedSetting
 
 OUTVOTED_MAX: Final = 256
 OF_ACCESS: Final = (PASSWORD, PROTECTED_MODE)
 """Settings that a restore never takes from the backup, because the backup's values could open the copy."""
+OF_EVICTION: Final = (MAXMEMORY, "limits.maxmemory_policy", "limits.maxmemory_policy_by_db")
+"""Settings under which the data of a backup has grown. A former value could evict the restored keys."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +98,10 @@ def _after_upgrade(before: ClusterSettings, count: _Count, named: Set[str]) -> C
 
 
 def _after_restore(before: ClusterSettings, count: _Count, named: Set[str]) -> Adoption:
-    """Apply the files as they are. Of the backup, only values of CONFIG SET stay that they do not name."""
+    """Apply the files as they are. Of the backup, only values of CONFIG SET stay that they do not name.
+
+    For `OF_EVICTION`, such a value also stays if the files still have the line that it had replaced.
+    """
     shared = {
         key: each._replace(of_files=None)
         for key, each in before.shared.items()
@@ -104,7 +109,11 @@ def _after_restore(before: ClusterSettings, count: _Count, named: Set[str]) -> A
     }
     edited = []
     for key in sorted(named):
-        if (value := count.of_majority(key)) not in (None, DIFFERENT):
+        if (value := count.of_majority(key)) in (None, DIFFERENT):
+            continue
+        if key in OF_EVICTION and key in shared and value == before.of_files(key):
+            shared[key] = before.shared[key]
+        else:
             shared[key] = SharedSetting(SettingSource.FILES, value, value)
             edited.append(key)
     return Adoption(ClusterSettings(shared), tuple(edited))

@@ -56,6 +56,13 @@ PLANTS = (
         TESTS,
     ),
     Plant(
+        "settings: a restore brings back a maxmemory that CONFIG SET has raised",
+        RULES,
+        "if key in OF_EVICTION and ",
+        "if False and ",
+        TESTS,
+    ),
+    Plant(
         "settings: the backup's password works until the votes are in",
         "features/settings/in_effect.py",
         'if is_alone or self._lineage.restore_id not in ("", stored.restore_id):',

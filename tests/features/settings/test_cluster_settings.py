@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ironkv.config.cluster_values import decoded, encoded, overrides
+from ironkv.config.cluster_values import ADOPTED_FILE, decoded, encoded, overrides
 from ironkv.config.settings import OF_CLUSTER, ConfigError, Settings
 from ironkv.config.sources import load
 from ironkv.features.settings import edited_settings, in_effect
@@ -328,6 +328,26 @@ def test_restore_applies_the_files_and_keeps_other_commands(make_cluster: Maker)
         server, limits = node.settings.server, node.settings.limits
         assert (server.timeout, server.tcp_keepalive, server.protected_mode) == (100, 300, True)
         assert (limits.maxclients, limits.maxmemory_samples) == (77, 9)
+
+
+@pytest.mark.parametrize(("line", "expected"), [(20 << 20, 200 << 20), (50 << 20, 50 << 20)])
+def test_unchanged_line_does_not_evict_restored_data(make_cluster: Maker, line: int, expected: int) -> None:
+    cluster = make_cluster(3, maxmemory=20 << 20, maxmemory_policy="allkeys-lru").boot()
+    cluster.elect("node1")
+    ask(cluster, "CONFIG SET maxmemory 200mb maxmemory-policy noeviction")
+    for name in cluster.names:
+        directory = cluster.nodes[name].persistence.directory
+        cluster.crash(name)
+        write_origins(directory.path, directory.incarnation, (), "restore1")
+        (directory.path / ADOPTED_FILE).unlink()
+    cluster.limits["maxmemory"] = line
+    for _ in range(2):
+        cluster.boot().elect("node1")
+        cluster.advance(2_500)
+        assert shown(cluster, "maxmemory") == [str(expected)] * 3
+        assert shown(cluster, "maxmemory-policy") == ["noeviction"] * 3
+        for name in cluster.names:
+            cluster.crash(name)
 
 
 # -- an upgrade
