@@ -163,3 +163,24 @@ def test_invalid_sources_and_cluster_names_are_refused(
     assert main(["recover", str(tmp_path / "none"), *into, "c2"]) == 66
     assert "holds no entries" in capsys.readouterr().err
     assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.system
+def test_unchanged_file_undoes_no_config_set(tmp_path: Path) -> None:
+    with Cluster(3, parent=tmp_path) as cluster:
+        left = cluster.nodes[0]
+        left.stop()
+        left.command += ("--timeout", "300")
+        left.start()
+        cluster.write("SET", "k", "v")
+        wait_for(lambda: (left.data_dir / "adopted-settings").exists(), "the node has noted its value")
+        cluster.write("CONFIG", "SET", "timeout", "200")
+        cluster.wait_until_level()
+        cluster.kill_all()
+        new = cluster.directory / "new"
+        assert main(["recover", str(left.data_dir), "--into", str(new), "--cluster", "again", "--yes"]) == 0
+        left.command += ("--dir", str(new), "--cluster.name", "again")
+        left.start()
+        cluster.nodes = [left]
+        cluster.write("SET", "k", "v")
+        assert cluster.write("CONFIG", "GET", "timeout") == [b"timeout", b"200"]

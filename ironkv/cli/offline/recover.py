@@ -7,6 +7,7 @@ cluster cannot join it with their old data.
 """
 
 import argparse
+import contextlib
 import shlex
 from pathlib import Path
 from typing import Final, Protocol
@@ -18,8 +19,10 @@ from ironkv.cli.offline.create import build, founders, must_be_empty
 from ironkv.cli.offline.data_source import must_have_all_writes
 from ironkv.cli.offline.salvage import CONSEQUENCES, SalvagedNode, open_node
 from ironkv.cli.output import as_json, line
+from ironkv.config.cluster_values import ADOPTED_FILE
 from ironkv.hooks.registry import provided
 from ironkv.state.keyspace.keyspace import Keyspace
+from ironkv.storage.directory import replacing
 
 EPILOG = """\
 examples:
@@ -151,6 +154,7 @@ def run(options: argparse.Namespace) -> int:
             manifest = build(
                 machine, node.last_term, {name: into}, options.cluster, report, alone, source=node.ancestry()
             )
+    _copy_adopted_settings(options.directory, into)
     flags = ["--dir", str(into.absolute()), "--cluster.name", options.cluster]
     if was_shard and machine.keyspace.slot_ownership is None:
         flags += ["--cluster.sharded", "no"]
@@ -165,6 +169,14 @@ def run(options: argparse.Namespace) -> int:
             "of the old one instead, and put the other flags' values into the settings file."
         )
     return 0
+
+
+def _copy_adopted_settings(old: Path, new: Path) -> None:
+    """Copy the record without which a line of the files that is older than a CONFIG SET counts as an edit."""
+    with contextlib.suppress(OSError):  # a node runs without the file, and the old disk may be damaged
+        record = (old / ADOPTED_FILE).read_bytes()
+        with replacing(new / ADOPTED_FILE) as out:
+            out.write(record)
 
 
 def _reset_time(keyspace: Keyspace) -> float:
