@@ -129,3 +129,41 @@ def test_a_huge_job_is_known_by_its_ends(end):
     script = keys.removal(place, position=1)
     assert [keys.call(*script), keys.call(*script)] == [1, 0]
     assert [job["arguments"][0] for job in keys.jobs(place)] == [first, *rest] != [first, second, *rest]
+
+
+def rq_id_queued_again(older, newer, status, origin="mail"):
+    """Return the keys that RQ leaves if an id is queued while it is still in the key `older`."""
+    keys = Keys()
+    for key in (older, newer):
+        keys.call(*(["RPUSH", key] if "queue" in key else ["ZADD", key, 2_000_000_000]), "sync")
+    keys.call("HSET", "rq:job:sync", "status", status, "origin", origin, "description", "shop.sync()")
+    return keys
+
+
+@pytest.mark.parametrize(
+    ("stage", "state"),
+    [
+        ("failed", ("rq:failed:mail", "rq:queue:mail", "queued")),
+        ("failed", ("rq:failed:mail", "rq:scheduled:mail", "scheduled")),
+        ("failed", ("rq:failed:mail", "rq:finished:mail", "finished")),
+        ("delayed", ("rq:queue:mail", "rq:scheduled:mail", "scheduled")),
+        ("waiting", ("rq:scheduled:mail", "rq:queue:mail", "queued")),
+        ("waiting", ("rq:queue:mail", "rq:queue:mail", "queued")),
+        ("waiting", ("rq:queue:mail", "rq:wip:mail", "started")),
+        ("waiting", ("rq:queue:mail", "rq:queue:other", "queued", "other")),
+    ],
+)
+def test_the_data_stays_if_rq_has_another_job_of_that_id(stage, state):
+    keys = rq_id_queued_again(*state)
+    assert keys.call(*keys.removal(SHOPS["RQ"].place, stage)) == 1
+    assert len(traces(keys, [b"sync"])) == 2
+    assert keys.call("EXISTS", "rq:job:sync")
+
+
+def test_an_id_of_rq_that_is_queued_again_just_before_keeps_its_data():
+    keys = rq_id_queued_again("rq:finished:mail", "rq:failed:mail", "failed")
+    script = keys.removal(SHOPS["RQ"].place, "failed")
+    keys.call("HSET", "rq:job:sync", "status", "queued")
+    assert keys.call(*script) == 0
+    keys.call("HSET", "rq:job:sync", "status", "failed")
+    assert (keys.call(*script), keys.contents()) == (1, {})

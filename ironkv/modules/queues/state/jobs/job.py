@@ -44,6 +44,13 @@ return 1
 """Lua script of `JobRemoval`. Each check or command in ARGV is its number of words, and then its words."""
 
 
+def as_checked(reply: Any) -> bytes:
+    """Return the form in which the script compares the reply to a check."""
+    if reply is None or isinstance(reply, bytes):
+        return b"false" if reply is None else reply
+    return b"%d" % (len(reply) if isinstance(reply, list) else reply)
+
+
 class JobRemoval(NamedTuple):
     """What must be deleted, so that nothing of a job is left."""
 

@@ -3,14 +3,21 @@
 from collections.abc import Iterator
 from functools import partial
 from itertools import chain
+from typing import Final
 
 from ironkv.modules.queues.state.jobs import payloads
-from ironkv.modules.queues.state.jobs.job import JobRemoval, ListedJob, NotRemovable, Words
+from ironkv.modules.queues.state.jobs.job import JobRemoval, ListedJob, NotRemovable, Words, as_checked
 from ironkv.modules.queues.state.jobs.payloads import TEXT_MAX, decoded, inflated, line
 from ironkv.modules.queues.state.jobs.pickles import UnfinishedPickle
 from ironkv.modules.queues.state.jobs.reader import KeyReader, QueueEntry
 from ironkv.modules.queues.state.table import End
 from ironkv.modules.queues.state.view import Place
+
+_REGISTRIES: Final = {
+    b"queued": b"queue", b"scheduled": b"scheduled", b"deferred": b"deferred", b"ready_to_enqueue": b"ready",
+    b"failed": b"failed", b"stopped": b"failed",
+}  # fmt: skip
+"""Where the id of a job with each status is."""
 
 
 def _job(reader: KeyReader, place: Place, job_id: bytes, time: bytes, entry: QueueEntry | None) -> ListedJob:
@@ -18,7 +25,7 @@ def _job(reader: KeyReader, place: Place, job_id: bytes, time: bytes, entry: Que
     names = b"data", b"description", b"created_at", time, b"worker_name"
     data, description, created, since, worker = reader.fields(b"%bjob:%b" % (place.prefix, job_id), *names)
     job = ListedJob(line(job_id), since_ms=payloads.iso_ms(since or created), entry=entry)
-    job.plan_removal = partial(_removal, reader, place.prefix)
+    job.plan_removal = partial(_removal, reader, place)
     data = inflated(data)
     match decoded(data):
         case [str(task), _, args, kwargs]:
@@ -38,13 +45,44 @@ def _job(reader: KeyReader, place: Place, job_id: bytes, time: bytes, entry: Que
     return job
 
 
-def _removal(reader: KeyReader, prefix: bytes, entry: QueueEntry) -> JobRemoval:
+def _proof_of_sole_use(reader: KeyReader, place: Place, entry: QueueEntry) -> list[Words] | None:
+    """Return the checks by which nothing but this entry needs the job's data, or None if they fail.
+
+    An application may queue an id again, even in another queue. That overwrites the data, and leaves the id
+    where it was. The status and the origin are then those of the newest entry.
+    """
+    job_id = entry.value
+    key = b"%bjob:%b" % (place.prefix, job_id)
+    status, origin, limit = reader.fields(key, b"status", b"origin", b"rate_limit_key")
+    homes = {each: _key(place, name) for each, name in _REGISTRIES.items()}
+    homes[b"rate_limited"] = b"%brl:%b:rate_limited" % (place.prefix, limit)
+    if origin not in (b"", place.name) or (status and homes.get(status) != entry.key):
+        return None
+    queue = _key(place, b"queue")
+    wanted: list[Words] = [
+        [b"%d" % (entry.key == queue), b"LPOS", queue, job_id, b"COUNT", b"2"],
+        [b"0", b"LPOS", queue + b":intermediate", job_id, b"COUNT", b"1"],
+    ]
+    for each in dict.fromkeys(homes.values()):
+        if each not in (entry.key, queue, homes[b"failed"]):
+            wanted.append([b"false", b"ZSCORE", each, job_id])
+    if any(as_checked(reader.call(*words)) != reply for reply, *words in wanted):
+        return None
+    fields = (b"status", status), (b"origin", origin)
+    return [*wanted, *([value or b"false", b"HGET", key, name] for name, value in fields)]
+
+
+def _removal(reader: KeyReader, place: Place, entry: QueueEntry) -> JobRemoval:
+    if (checks := _proof_of_sole_use(reader, place, entry)) is None:
+        return JobRemoval(entry)
+    prefix = place.prefix
     job_id = entry.value
     key = b"%bjob:%b" % (prefix, job_id)
     if reader.call(b"EXISTS", key + b":dependents"):
         raise NotRemovable("other jobs depend on this one, and would wait for ever: cancel it with RQ")
     own = b"%bjob::%b:dependencies", b"%bresults:%b", b"%bexecutions:%b"
     commands: list[Words] = [[b"DEL", key, *(each % (prefix, job_id) for each in own)]]
+    commands += ([b"ZREM", _key(place, each), job_id] for each in (b"failed", b"finished", b"canceled"))
     group, limit, parents = reader.fields(key, b"group_id", b"rate_limit_key", b"dependency_ids")
     if group:
         commands.append([b"SREM", b"%bgroup:%b" % (prefix, group), job_id])
@@ -55,11 +93,15 @@ def _removal(reader: KeyReader, prefix: bytes, entry: QueueEntry) -> JobRemoval:
     for parent in ids if type(ids := decoded(parents)) is list else ():
         dependents = b"%bjob:%b:dependents" % (prefix, str(parent).encode("utf-8", "replace"))
         commands.append([b"SREM", dependents, job_id])
-    return JobRemoval(entry, commands, [[b"0", b"EXISTS", key + b":dependents"]])
+    return JobRemoval(entry, commands, [*checks, [b"0", b"EXISTS", key + b":dependents"]])
+
+
+def _key(place: Place, name: bytes) -> bytes:
+    return b"%b%b:%b" % (place.prefix, name, place.name)
 
 
 def _registry(reader: KeyReader, place: Place, name: bytes, end: End = "min") -> Iterator[QueueEntry]:
-    return reader.elements(b"%b%b:%b" % (place.prefix, name, place.name), end)
+    return reader.elements(_key(place, name), end)
 
 
 def waiting(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
@@ -102,6 +144,9 @@ def failed(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
         if (payloads.unix_ms(entry.score, 1000) or reader.now_ms) < reader.now_ms:
             continue
         job = _job(reader, place, entry.value, b"ended_at", entry)
+        (status,) = reader.fields(b"%bjob:%b" % (place.prefix, entry.value), b"status")
+        if status not in (b"", b"failed", b"stopped"):
+            job.note = f"its id was queued again, and that job is {line(status)}"
         results = b"%bresults:%b" % (place.prefix, entry.value)
         match reader.call(b"XREVRANGE", results, b"+", b"-", b"COUNT", 1):
             case [[_, fields]] if b"exc_string" in fields[::2]:
