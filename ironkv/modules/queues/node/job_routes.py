@@ -37,7 +37,10 @@ local function shortened(reply)
 end
 return shortened(redis.call(ARGV[2], KEYS[1], unpack(ARGV, 3)))
 """
-"""Lua script for a reply that the console's connection would cut off, and with it the end of a job."""
+"""Lua script for a job that the console's connection would cut off, and with it the name of its task.
+
+It copies the whole reply while the node waits, so it only ever gets one job.
+"""
 
 
 class JobsRequest(Struct):
@@ -74,8 +77,6 @@ def _with_shortened(reply: Any) -> Any:
 
 async def _read(run: RunCommand, words: list[bytes]) -> Any:
     reply = await run(words)
-    if not reply.complete and (command := command_named(words[0])) is not None and command.key_args(words):
-        reply = await run([b"EVAL_RO", _SHORTEN, b"1", words[1], b"%d" % EDGE_BYTES, words[0], *words[2:]])
     if not reply.complete:
         raise ReplyTooLong
     if not isinstance(reply.value, ErrorReply):
@@ -97,8 +98,13 @@ async def _in_thread[T](run: RunCommand, work: Callable[[KeyReader], T]) -> T:
         reply.cancel()  # unless it is done
         return reply.result()
 
+    def read_long(words: list[bytes]) -> Any:
+        if (command := command_named(words[0])) is None or not command.key_args(words):
+            raise ReplyTooLong
+        return read([b"EVAL_RO", _SHORTEN, b"1", words[1], b"%d" % EDGE_BYTES, words[0], *words[2:]])
+
     try:
-        return await asyncio.to_thread(work, KeyReader(read, int(clock.wall_s() * 1000)))
+        return await asyncio.to_thread(work, KeyReader(read, int(clock.wall_s() * 1000), read_long))
     except (NoDecoder, NotRemovable) as reason:
         raise Conflict(str(reason)) from None
     except ReplyTooLong:

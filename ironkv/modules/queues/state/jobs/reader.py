@@ -4,6 +4,7 @@ The queue keeps moving between two commands. So a listing may miss a job that mo
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import batched, islice
 from typing import Any, Final, Literal, NamedTuple, Self
 
@@ -62,8 +63,10 @@ class QueueEntry(NamedTuple):
 class KeyReader:
     """One database during one listing. A key of an unexpected type counts as missing."""
 
-    def __init__(self, run: RunRead, now_ms: int) -> None:
+    def __init__(self, run: RunRead, now_ms: int, run_long: RunRead | None = None) -> None:
+        """`run_long` takes over where `run` raises ReplyTooLong, but never for a page of several elements."""
         self._run = run
+        self._run_long = run_long
         self.now_ms = now_ms
         self.is_complete = True
         """False once the budget has ended an iterator early."""
@@ -71,10 +74,16 @@ class KeyReader:
         self._elements = 0
         self._bytes = 0
 
-    def call(self, *words: bytes | int) -> Any:
-        """Return the reply to a command, in which long strings are shortened."""
+    def call(self, *words: bytes | int, elements: int = 1) -> Any:
+        """Return the reply to a command that asks for this many `elements`. Long strings are shortened."""
         self._commands += 1
-        return self._kept(self._run([b"%d" % each if isinstance(each, int) else each for each in words]))
+        command = [b"%d" % each if isinstance(each, int) else each for each in words]
+        try:
+            return self._kept(self._run(command))
+        except ReplyTooLong:
+            if elements > 1 or self._run_long is None:
+                raise
+        return self._kept(self._run_long(command))
 
     def _kept(self, reply: Any) -> Any:
         if isinstance(reply, list):
@@ -117,9 +126,10 @@ class KeyReader:
     def string(self, key: bytes) -> bytes:
         return self.call(b"GET", key) or b""
 
-    def fields(self, key: bytes, *names: bytes) -> list[bytes]:
+    def fields(self, key: bytes, *names: bytes, elements: int = 1) -> list[bytes]:
         """Return these fields of a hash. A missing one is empty."""
-        return [each or b"" for each in self.call(b"HMGET", key, *names) or [b""] * len(names)]
+        values = self.call(b"HMGET", key, *names, elements=elements)
+        return [each or b"" for each in values or [b""] * len(names)]
 
     def elements(self, key: bytes, end: End, start: int = 0) -> Iterator[QueueEntry]:
         """Yield the elements of a list or a sorted set as seen from `end`, from the position `start` on."""
@@ -128,14 +138,15 @@ class KeyReader:
             nonlocal start
             first = start
             last = start + count - 1
+            call = partial(self.call, elements=count)
             found: Iterable[tuple[bytes, ...]]
             if end == "left":
-                found = zip(self.call(b"LRANGE", key, first, last) or ())
+                found = zip(call(b"LRANGE", key, first, last) or ())
             elif end == "right":
-                found = zip(reversed(self.call(b"LRANGE", key, -1 - last, -1 - first) or ()))
+                found = zip(reversed(call(b"LRANGE", key, -1 - last, -1 - first) or ()))
             else:
                 command = b"ZRANGE" if end == "min" else b"ZREVRANGE"
-                found = batched(self.call(command, key, first, last, b"WITHSCORES") or (), 2, strict=True)
+                found = batched(call(command, key, first, last, b"WITHSCORES") or (), 2, strict=True)
             page = [QueueEntry(key, end, position, *each) for position, each in enumerate(found, first)]
             start += count
             return page, len(page) < count
@@ -158,7 +169,8 @@ class KeyReader:
 
         def read(count: int) -> tuple[list[bytes], bool]:
             nonlocal cursor
-            cursor, page = self.call(command, key, cursor, b"COUNT", count, *options) or (b"0", [])
+            reply = self.call(command, key, cursor, b"COUNT", count, *options, elements=count)
+            cursor, page = reply or (b"0", [])
             return page, cursor == b"0"
 
         return self._pages(read)
@@ -172,7 +184,7 @@ class KeyReader:
             ahead.extend(islice(source, max(count - len(ahead), 0)))
             asked = ahead[:count]
             words = [each.value if isinstance(each, QueueEntry) else each for each in asked]
-            values = self.fields(key, *words) if words else []
+            values = self.fields(key, *words, elements=count) if words else []
             page = [*zip(asked, values, strict=True)]
             del ahead[:count]
             self._elements -= len(page)  # they were counted when their names were read
@@ -183,7 +195,8 @@ class KeyReader:
     def entries(self, key: bytes, after: bytes) -> Iterator[tuple[bytes, list[bytes]]]:
         """Yield the id and the fields of each entry of a stream behind the id `after`."""
         return self._by_id(
-            lambda start, count: self.call(b"XRANGE", key, start, b"+", b"COUNT", count), after
+            lambda start, count: self.call(b"XRANGE", key, start, b"+", b"COUNT", count, elements=count),
+            after,
         )
 
     def pending(self, key: bytes, group: bytes) -> Iterator[tuple[bytes, bytes, int, int]]:
