@@ -65,6 +65,8 @@ def test_a_job_that_a_worker_holds_cannot_be_removed(library, stage):
         ("arq", "failed", "SET arq:result:{id} another"),
         ("SAQ", "delayed", "ZADD saq:mail:incomplete 0 saq:job:mail:{id}"),
         ("Taskiq", "waiting", "XREADGROUP GROUP taskiq one COUNT 1 STREAMS mail >"),
+        ("Taskiq", "waiting", "XREADGROUP GROUP taskiq one COUNT 1 NOACK STREAMS mail >"),
+        ("Taskiq", "waiting", "DEL mail"),
     ],
 )
 def test_nothing_changes_if_the_job_moves_just_before(library, stage, move):

@@ -19,9 +19,18 @@ while at <= #ARGV do
   table.insert(commands, {unpack(ARGV, at + 1, at + ARGV[at])})
   at = at + ARGV[at] + 1
 end
+if redis.call('EXISTS', key) == 0 then return 0 end
 for i = 1, checks do
   local reply = redis.call(unpack(commands[i], 2))
   if tostring(type(reply) == 'table' and #reply or reply) ~= commands[i][1] then return 0 end
+end
+if side == 'stream' then
+  for _, group in ipairs(redis.call('XINFO', 'GROUPS', key)) do
+    local name, last_delivered = group[2], group[8]
+    if name == index and #redis.call('XRANGE', key, '(' .. last_delivered, value, 'COUNT', 1) == 0 then
+      return 0
+    end
+  end
 end
 local is_list = side == 'left' or side == 'right'
 local is_shortened = size > #value
@@ -60,13 +69,16 @@ class JobRemoval(NamedTuple):
     """Commands that delete the rest."""
     checks: Sequence[Words] = ()
     """Further conditions. Each is the expected reply or its length, followed by the words of a command."""
+    group: bytes = b""
+    """For an entry of a stream, the consumer group that must not have read it."""
 
     def script(self) -> list[bytes]:
         """Return the EVAL that does all this atomically. It replies 1, or 0 if it has changed nothing."""
         entry = self.entry
-        index = entry.position if entry.end in ("left", "min") else -1 - entry.position
+        position = entry.position if entry.end in ("left", "min") else -1 - entry.position
+        index = self.group if entry.end == "stream" else b"%d" % position
         counted = [word for each in (*self.checks, *self.commands) for word in (b"%d" % len(each), *each)]
-        place = entry.key, entry.end.encode(), b"%d" % index, b"%d" % size_of(entry.value), bytes(entry.value)
+        place = entry.key, entry.end.encode(), index, b"%d" % size_of(entry.value), bytes(entry.value)
         return [b"EVAL", _REMOVE, b"1", *place, b"%d" % EDGE_BYTES, b"%d" % len(self.checks), *counted]
 
 

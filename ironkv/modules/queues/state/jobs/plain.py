@@ -62,7 +62,7 @@ def unread(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
 
     def removal(entry: QueueEntry) -> JobRemoval:
         is_not_pending = [b"0", b"XPENDING", key, place.detail, entry.value, entry.value, b"1"]
-        return JobRemoval(entry, checks=[is_not_pending])
+        return JobRemoval(entry, checks=[is_not_pending], group=place.detail)
 
     for entry_id, fields in reader.entries(key, last_id):
         job = _entry(entry_id, fields)
