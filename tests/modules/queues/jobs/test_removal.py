@@ -1,5 +1,6 @@
 """A removal deletes all of one job, and nothing if the job has moved."""
 
+import base64
 import json
 
 import pytest
@@ -169,3 +170,15 @@ def test_an_id_of_rq_that_is_queued_again_just_before_keeps_its_data():
     assert keys.call(*script) == 0
     keys.call("HSET", "rq:job:sync", "status", "failed")
     assert (keys.call(*script), keys.contents()) == (1, {})
+
+
+@pytest.mark.parametrize(
+    ("chain", "group", "reason"), [([{"task": "b"}], None, "chain"), (None, "g", "chord")]
+)
+def test_a_job_in_a_workflow_of_celery_is_left_to_the_library(chain, group, reason):
+    body = base64.b64encode(json.dumps([[], {}, {"chain": chain}]).encode()).decode()
+    job = {"body": body, "headers": {"task": "a", "group": group}, "properties": {"delivery_tag": "t"}}
+    keys = Keys()
+    keys.call("LPUSH", "mail", json.dumps(job))
+    with pytest.raises(NotRemovable, match=reason):
+        keys.removal(SHOPS["Celery"].place._replace(db=0))

@@ -10,11 +10,16 @@ from operator import attrgetter
 from typing import Any
 
 from ironkv.modules.queues.state.jobs import payloads
-from ironkv.modules.queues.state.jobs.job import ListedJob
+from ironkv.modules.queues.state.jobs.job import JobRemoval, ListedJob, NotRemovable
 from ironkv.modules.queues.state.jobs.payloads import TEXT_MAX, decoded, line, record
-from ironkv.modules.queues.state.jobs.reader import KeyReader
+from ironkv.modules.queues.state.jobs.reader import KeyReader, QueueEntry
 from ironkv.modules.queues.state.libraries.celery import BINDING, is_routed, lists_of, routes_to
 from ironkv.modules.queues.state.view import Place
+
+
+def _body_of(message: dict[Any, Any]) -> bytes:
+    body = payloads.from_base64(message.get("body"))
+    return payloads.inflated(body) if record(message.get("headers")).get("compression") else body
 
 
 def job_of(message: Any) -> ListedJob | None:
@@ -29,8 +34,7 @@ def job_of(message: Any) -> ListedJob | None:
         arguments = line(headers["argsrepr"], TEXT_MAX)
         arguments = line(f"{arguments} {keywords}", TEXT_MAX) if keywords not in ("", "{}") else arguments
     else:
-        body = payloads.from_base64(message.get("body"))
-        body = payloads.inflated(body) if headers.get("compression") else body
+        body = _body_of(message)
         match decoded(body):
             case [list() | tuple() as args, kwargs, _] if "task" in headers:
                 arguments = payloads.call_text(args, kwargs)
@@ -58,7 +62,21 @@ def waiting(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
         for entry in reader.elements(key, "right"):
             job = job_of(decoded(entry.value)) or ListedJob(arguments=payloads.raw(entry.value))
             job.entry = entry
+            job.plan_removal = _removal
             yield job
+
+
+def _removal(entry: QueueEntry) -> JobRemoval:
+    message = record(decoded(entry.value))
+    headers = record(message.get("headers"))
+    match decoded(_body_of(message)):
+        case [_, _, workflow] if record(workflow).get("chain"):
+            reason = "this job carries the later jobs of its chain"
+        case _ if headers.get("group"):
+            reason = "this job is part of a group or a chord, which would wait for ever"
+        case _:
+            return JobRemoval(entry)
+    raise NotRemovable(f"{reason}: use `celery control revoke`")
 
 
 def _leads_here(reader: KeyReader, place: Place, exchange: str, routing_key: str) -> bool:
