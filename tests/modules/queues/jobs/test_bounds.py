@@ -128,6 +128,47 @@ def test_a_huge_job_keeps_its_name_or_shows_its_size():
     assert packed["arguments"].endswith("\\x91… (9,000 bytes)")
 
 
+ROWS = [{"id": number, "name": f"customer {number}"} for number in range(9_000)]
+
+
+@pytest.mark.parametrize("padding", range(4))
+@pytest.mark.parametrize("library", ["Sidekiq", "SAQ", "Dramatiq"])
+def test_a_job_with_large_structured_arguments_is_found_and_named(library, padding):
+    keys = Keys()
+    rows = ["x" * 7 * padding, *ROWS]  # moves the cut
+    if library == "Sidekiq":
+        job = {
+            "queue": "mail",
+            "args": rows,
+            "class": "a",
+            "jid": "1",
+            "error_class": "E",
+            "tags": {"jid": 2},
+        }
+        keys.call("ZADD", "dead", 1, json.dumps(job))
+    elif library == "SAQ":
+        job = {"function": "a", "kwargs": {"rows": rows}, "key": "1", "error": "E", "status": "failed"}
+        keys.call("SET", "saq:job:mail:1", json.dumps(job))
+    else:
+        job = {"actor_name": "a", "args": rows, "options": {"traceback": "E"}, "message_id": "1"}
+        keys.call("ZADD", "dramatiq:mail.XQ", 1, "r")
+        keys.call("HSET", "dramatiq:mail.XQ.msgs", "r", json.dumps(job))
+    (listed,) = keys.jobs(SHOPS[library].place._replace(db=0), "failed")
+    assert (listed["id"], listed["task"], listed["error"]) == ("1", "a", "E")
+    assert "customer 0" in listed["arguments"]
+
+
+@pytest.mark.parametrize("rows", [1_000, 9_000])
+def test_a_failed_job_of_arq_with_large_arguments_is_found(rows):
+    keys = Keys()
+    for name, outcome in (("bad", ValueError("no")), ("good", ROWS)):
+        result = {"f": "a", "a": (ROWS[:rows],), "et": 1, "s": name == "good", "r": outcome, "q": "arq:queue"}
+        keys.call("SET", f"arq:result:{name}", pickle.dumps(result))
+    listing = keys.listing(Place("arq", 0, b"arq:queue"), "failed")
+    assert [(job.id, job.task, job.error) for job in listing.jobs] == [("bad", "a", "ValueError('no')")]
+    assert listing.is_complete
+
+
 @pytest.mark.parametrize("budget", ["ELEMENTS_MAX", "COMMANDS_MAX", "BYTES_MAX"])
 def test_a_search_among_the_jobs_of_other_queues_stops_and_says_so(budget, monkeypatch):
     keys = Keys()

@@ -1,16 +1,20 @@
 """arq: ids in a sorted set by the time at which they are due, also while they run. A job is a pickle."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import islice, pairwise
-from typing import Any
+from typing import Any, Final
 
 from ironkv.modules.queues.state.jobs import payloads
 from ironkv.modules.queues.state.jobs.job import JobRemoval, ListedJob
 from ironkv.modules.queues.state.jobs.payloads import decoded, line, record
-from ironkv.modules.queues.state.jobs.pickles import UnfinishedPickle
+from ironkv.modules.queues.state.jobs.pickles import UnfinishedPickle, last_items
 from ironkv.modules.queues.state.jobs.reader import KeyReader, QueueEntry
 from ironkv.modules.queues.state.view import Place
 from ironkv.resp.quoting import decode_text
+
+_SUCCESS: Final = b"\x8c\x01s\x94\x88"
+"""The item `"s": True` in a pickle."""
 
 
 def _job(job_id: bytes, data: bytes, value: Any) -> ListedJob:
@@ -68,6 +72,12 @@ def failed(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
     for key in reader.keys(b"arq:result:"):
         data = reader.string(key)
         result = record(value := decoded(data))
+        if type(value) is UnfinishedPickle:
+            with suppress(UnfinishedPickle):
+                result = record(last_items(data, b"et"))  # that key follows the arguments
+            # A success has this mark even if its result is too long to be read.
+            if "s" not in result and _SUCCESS not in data:
+                reader.is_complete = False
         if result.get("s") is False and result.get("q") == decode_text(place.prefix + place.name):
             job = _job(key.removeprefix(b"arq:result:"), data, value)
             job.since_ms = payloads.unix_ms(result.get("ft"))

@@ -10,6 +10,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from ironkv.message_pack import UnpackError, unpack
+from ironkv.modules.queues.state.jobs.cut_json import CutValue, outer_fields
 from ironkv.modules.queues.state.jobs.pickles import PickledDict, PickledObject, UnfinishedPickle, read_pickle
 from ironkv.modules.queues.state.jobs.reader import EDGE_BYTES, STRING_MAX, Shortened, size_of
 from ironkv.resp.quoting import readable
@@ -38,6 +39,8 @@ def decoded(data: bytes) -> Any:
             return unpack(_beginning(data), max_array_len=PACKED_ITEMS_MAX, max_map_len=PACKED_ITEMS_MAX)
         # The two ends of a long job are valid JSON if what is missing was inside of one string.
         return json.loads(data.decode("utf-8", "surrogateescape"))
+    if data[:1] == b"{" and len(data) > EDGE_BYTES:
+        return outer_fields(data.decode("utf-8", "surrogateescape"), TEXT_MAX + 1) or None
     return None
 
 
@@ -165,6 +168,8 @@ def _call(args: Any, kwargs: Any, depth: int) -> Iterator[str]:
     def items() -> Iterator[Iterator[str]]:
         positional = args if type(args) in (list, tuple) else [] if args is None else [args]
         yield from (_pieces(each, depth) for each in positional)
+        if type(kwargs) is CutValue:
+            yield _pieces(kwargs, depth)
         yield from (_pair([f"{line(name)}="], value, depth) for name, value in _pairs(kwargs))
 
     return _enclosed("()", items())
@@ -187,6 +192,8 @@ def _pieces(value: Any, depth: int) -> Iterator[str]:
     elif type(value) in (dict, PickledDict):
         pairs = (_pair(_pieces(key, depth), each, depth, ": ") for key, each in _pairs(value))
         yield from _enclosed("{}", pairs)
+    elif type(value) is CutValue:
+        yield value.beginning
     elif type(value) is PickledObject:
         yield from _object(value, depth)
     elif type(value) is int and value.bit_length() > 3 * TEXT_MAX:

@@ -48,7 +48,16 @@ class UnfinishedPickle(Exception):
 
 def read_pickle(data: bytes) -> Any:
     """Return the value of a pickle. Raises UnfinishedPickle."""
-    machine = _PickleStack()
+    return _read(data, _PickleStack())
+
+
+def last_items(data: bytes, key: bytes) -> Any:
+    """Return the items of a long pickled dict from this short key on. Raises UnfinishedPickle."""
+    _, found, rest = data.rpartition(b"\x8c%c%b" % (len(key), key))  # SHORT_BINUNICODE
+    return _read(b"}(" + found + rest if found else b"", _PickleStack(has_memo=False))  # EMPTY_DICT, MARK
+
+
+def _read(data: bytes, machine: _PickleStack) -> Any:
     try:
         for opcode, argument, _ in islice(pickletools.genops(data), OPCODES_MAX):
             if opcode.name == "STOP":
@@ -60,7 +69,9 @@ def read_pickle(data: bytes) -> Any:
 
 
 class _PickleStack:
-    def __init__(self) -> None:
+    def __init__(self, *, has_memo: bool = True) -> None:
+        """Without the beginning of a pickle, its references to earlier values cannot be followed."""
+        self._has_memo = has_memo
         self.stack: list[Any] = []
         self._marks: list[int] = []
         self._memo: dict[int, Any] = {}
@@ -119,6 +130,8 @@ class _PickleStack:
         match opcode.name:
             case name if name in _CONSTANTS:
                 return _CONSTANTS[name]
+            case name if name in _GETS and not self._has_memo:
+                return _OMITTED
             case name if name in _GETS:
                 self._reused.add(id(self._memo[argument]))
                 return self._memo[argument]

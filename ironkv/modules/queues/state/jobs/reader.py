@@ -69,7 +69,7 @@ class KeyReader:
         self._run_long = run_long
         self.now_ms = now_ms
         self.is_complete = True
-        """False once the budget has ended an iterator early."""
+        """False once the budget has ended an iterator early, or has left a job unread."""
         self._commands = 0
         self._elements = 0
         self._bytes = 0
