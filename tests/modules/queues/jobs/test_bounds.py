@@ -1,8 +1,11 @@
 """The decoders bear any content, run nothing, and need bounded time and memory."""
 
+import base64
 import gc
 import json
 import pickle
+import random
+import traceback
 import tracemalloc
 import zlib
 from collections import OrderedDict
@@ -167,6 +170,25 @@ def test_a_failed_job_of_arq_with_large_arguments_is_found(rows):
     listing = keys.listing(Place("arq", 0, b"arq:queue"), "failed")
     assert [(job.id, job.task, job.error) for job in listing.jobs] == [("bad", "a", "ValueError('no')")]
     assert listing.is_complete
+
+
+@pytest.mark.parametrize(
+    ("error", "beginning"),
+    [
+        (ExceptionGroup("tasks", [OSError("gone")]), "ExceptionGroup: tasks"),
+        (ValueError("SQL " + "x" * 10_000), "ValueError: SQL x"),
+        (ValueError("0x" + random.Random(1).randbytes(300_000).hex()), "ValueError: 0x"),
+    ],
+    ids=["group", "long", "huge"],
+)
+def test_the_error_begins_with_the_exception(error, beginning):
+    with pytest.raises(type(error)) as raised:
+        raise error
+    text = "".join(traceback.format_exception(raised.value)).encode()
+    keys = rq_job(b"")
+    keys.call("ZADD", "rq:failed:mail", -1, "a")
+    keys.call("XADD", "rq:results:a", "*", "exc_string", base64.b64encode(zlib.compress(text)))
+    assert keys.jobs(RQ, "failed")[0]["error"].startswith(beginning)
 
 
 @pytest.mark.parametrize("budget", ["ELEMENTS_MAX", "COMMANDS_MAX", "BYTES_MAX"])

@@ -1,4 +1,4 @@
-"""The console's listing passes no more than one job through a script, during which the node does nothing else."""
+"""The console passes only one job at a time through a script, during which the node does nothing else."""
 
 import asyncio
 

@@ -27,7 +27,7 @@ def _job(stored_id: bytes, data: bytes) -> ListedJob:
         payloads.call_text(message.get("args"), message.get("kwargs")),
         payloads.unix_ms(options.get("requeue_timestamp") or message.get("message_timestamp")),
         payloads.unix_ms(options.get("eta")),
-        payloads.python_error(traceback),
+        payloads.python_error(options.get("traceback")),
         traceback,
     )
 

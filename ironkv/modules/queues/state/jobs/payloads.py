@@ -2,6 +2,7 @@
 
 import base64
 import json
+import re
 import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -23,6 +24,8 @@ DEPTH_MAX: Final = 20
 PACKED_ITEMS_MAX: Final = 2_000
 """Maximum length of an array or a map in MessagePack, whose decoder allocates what a header announces."""
 YEAR_3000_MS: Final = 32_503_680_000_000
+_GROUP_MARGIN: Final = re.compile(r"^ +(?:\| |\+-.*)", re.MULTILINE)
+"""Matches the frame that Python draws around the tracebacks of an ExceptionGroup."""
 
 # -- bytes to values
 
@@ -58,7 +61,7 @@ def inflated(data: bytes) -> bytes:
 
 def from_base64(text: Any) -> bytes:
     with suppress(ValueError, TypeError):
-        return base64.b64decode(text)
+        return base64.b64decode(_beginning(text))
     return b""
 
 
@@ -119,9 +122,13 @@ def traceback_text(value: Any, *, from_end: bool = True) -> str:
     return "\n".join(line(each, TRACEBACK_MAX + 1) for each in value.rstrip().split("\n"))
 
 
-def python_error(traceback: str) -> str:
+def python_error(traceback: Any) -> str:
     """Return the line of a traceback that names the last exception. Its message may have further lines."""
-    lines = traceback.split("\n")
+    if isinstance(traceback, bytes):
+        traceback = traceback.decode("utf-8", "surrogateescape")
+    if type(traceback) is not str:
+        return ""
+    lines = _GROUP_MARGIN.sub("", traceback).rstrip().split("\n")
     frame = max((number for number, each in enumerate(lines) if each.startswith('  File "')), default=0)
     return line(next((each for each in lines[frame:] if each[:1].strip()), lines[-1]), TEXT_MAX)
 

@@ -153,6 +153,7 @@ def failed(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
                 text = payloads.from_base64(fields[2 * fields[::2].index(b"exc_string") + 1])
             case _:  # before version 2
                 (text,) = reader.fields(b"%bjob:%b" % (place.prefix, entry.value), b"exc_info")
-        job.traceback = payloads.traceback_text(inflated(text))
-        job.error = payloads.python_error(job.traceback)
+        text = inflated(text)
+        job.traceback = payloads.traceback_text(text)
+        job.error = payloads.python_error(text)
         yield job

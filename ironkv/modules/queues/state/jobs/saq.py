@@ -25,7 +25,7 @@ def _job(key: bytes, data: bytes) -> ListedJob:
         line(fields["function"]),
         payloads.call_text(None, fields.get("kwargs")),
         max(filter(None, times), default=None),
-        error=payloads.python_error(traceback),
+        error=payloads.python_error(fields.get("error")),
         traceback=traceback,
     )
 
