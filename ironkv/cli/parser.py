@@ -240,13 +240,17 @@ def _with_url_option(words: list[str], commands: Mapping[str, argparse.ArgumentP
     chosen = SUBCOMMANDS[names[0]]
     if chosen.names_other_server or "add" in names[1:3]:  # their own argument is an address
         return words
+    flags = {word.partition("=")[0] for word in words}
+    needs_word = chosen.needs_word or not flags.isdisjoint(chosen.word_options)
     for index in bare:
         word = words[index]
+        if "--" in words[:index]:
+            break
         if "set" in names and words[index - 1].lower().endswith("requirepass"):  # it is the password
             continue
         if _is_url(word):
             return [*words[:index], f"--url={word}", *words[index + 1 :]]
-        if _is_address(word) and not (chosen.needs_word and len(names) < 3):
+        if _is_address(word) and not (needs_word and len(names) < 3):
             return [*words[:index], f"--url=redis://{word}", *words[index + 1 :]]
     return words
 

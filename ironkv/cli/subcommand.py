@@ -39,6 +39,8 @@ class Subcommand(NamedTuple):
     """Whether a bare address is a positional argument, as in `migrate SOURCE`, and not the node to use."""
     needs_word: bool = False
     """Whether a lone argument is never the node's address, even if it looks like one: `watch user:1`."""
+    word_options: tuple[str, ...] = ()
+    """Options that have the effect of `needs_word`, as in `queues tenant:42 --failed`."""
 
     def load(self) -> ModuleType:
         return importlib.import_module(self.file)

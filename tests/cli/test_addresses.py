@@ -61,3 +61,9 @@ def test_a_local_cluster_by_its_directory(tmp_path: Path, capfd: pytest.CaptureF
         assert subprocess.run(second, check=False).returncode == 69
     finally:
         main(["cluster", "stop", *here])
+
+
+@pytest.mark.parametrize("options", ["--failed", "-n 5", "-p 7000", "--dir=a", "--from a", "--", "db:7000"])
+def test_the_name_of_a_queue_is_not_taken_for_an_address(options: str) -> None:
+    assert getattr(parse(["queues", *options.split(), "tenant:42"]), "name", None) == "tenant:42"
+    assert parse(["queues", "db:7000"]).host == "db"
