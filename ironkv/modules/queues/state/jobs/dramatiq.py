@@ -4,7 +4,6 @@ A worker moves the ids that it fetches into a set of its own. It fetches delayed
 """
 
 from collections.abc import Iterable, Iterator
-from itertools import chain
 
 from ironkv.modules.queues.state.jobs import payloads
 from ironkv.modules.queues.state.jobs.job import JobRemoval, ListedJob
@@ -55,15 +54,17 @@ def _held(reader: KeyReader, place: Place, queue: bytes) -> Iterator[ListedJob]:
             yield job
 
 
-def _unfetched_delayed(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
+def _with_delay(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
     key = b"%b%b.DQ" % (place.prefix, place.name)
-    return _queued(reader, key, reader.elements(key, "left"))
+    if reader.call(b"EXISTS", key + b".msgs"):
+        yield from _held(reader, place, place.name + b".DQ")
+        yield from _queued(reader, key, reader.elements(key, "left"))
 
 
 def waiting(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
     key = place.prefix + place.name
     yield from _queued(reader, key, reader.elements(key, "left"))
-    yield from (job for job in _unfetched_delayed(reader, place) if (job.due_ms or 0) <= reader.now_ms)
+    yield from (job for job in _with_delay(reader, place) if (job.due_ms or 0) <= reader.now_ms)
 
 
 def running(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
@@ -71,8 +72,7 @@ def running(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
 
 
 def delayed(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
-    later = (job for job in _unfetched_delayed(reader, place) if (job.due_ms or 0) > reader.now_ms)
-    jobs = chain(_held(reader, place, place.name + b".DQ"), later)
+    jobs = (job for job in _with_delay(reader, place) if (job.due_ms or 0) > reader.now_ms)
     return iter(sorted(jobs, key=lambda job: job.due_ms or 0))
 
 

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from itertools import chain, islice
 from typing import Final
 
 from ironkv.modules.queues.state.claims import SCRIPT, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
@@ -12,6 +13,11 @@ DELAYED_MAX: Final = 100
 """Maximum delayed jobs of Dramatiq that one sample examines."""
 PREFETCH_STEP: Final = 50
 """Number of which the limit on a Dramatiq worker's delayed jobs is taken to be a multiple."""
+TAKEN_BACK_MS: Final = 3_600_000
+"""Time within which an idle worker nearly always takes back a dead worker's jobs.
+
+It polls about once a second, and does its maintenance at one request in a thousand.
+"""
 
 
 def find(view: View, key: bytes) -> Iterator[Place]:
@@ -60,13 +66,30 @@ def _has_full_prefetch(view: View, prefix: bytes, process: bytes, delayed: bytes
     return all(eta > view.now_ms - ALIVE_MS for eta in etas)
 
 
-def _due_in_dramatiq(view: View, prefix: bytes, queue: bytes) -> list[bytes]:
-    """Return those of the oldest delayed jobs that are due, unless a worker is there to fetch them."""
-    _, ids = view.next_jobs(prefix + queue, "left", DELAYED_MAX)
-    if not ids or _holders(view, prefix, queue)[0]:
-        return []
-    jobs = view.fields(prefix + queue + b".msgs")
-    return [each for each in ids if 0 < (json_number(b"eta", jobs.get(each) or b"") or 0) < view.now_ms]
+def _due_in_dramatiq(view: View, prefix: bytes, queue: bytes) -> tuple[list[bytes], list[bytes]]:
+    """Return delayed jobs that are due: the oldest, unless a worker is there, and those of dead workers."""
+    if not (jobs := view.fields(prefix + queue + b".msgs")):
+        return [], []
+    held, dead = _holders(view, prefix, queue)
+    unfetched = [] if held else view.next_jobs(prefix + queue, "left", DELAYED_MAX)[1]
+    sets = (view.members(b"%b__acks__.%b.%b" % (prefix, each, queue), DELAYED_MAX) for each in dead)
+    abandoned = islice(chain.from_iterable(sets), DELAYED_MAX)
+
+    def is_due(job: bytes) -> bool:
+        return 0 < (json_number(b"eta", jobs.get(job) or b"") or 0) < view.now_ms
+
+    return [*filter(is_due, unfetched)], [*filter(is_due, abandoned)]
+
+
+def _may_be_taken_back(view: View, place: Place) -> bool:
+    """Return whether an idle worker may still take back the jobs that dead workers hold of this queue.
+
+    A recent heartbeat may be that of such a worker, but also of a producer or of another queue's worker.
+    """
+    recent, _ = view.shared(_dramatiq_processes, place.prefix)
+    beats = view.structure(place.prefix + b"__heartbeats__", b"zset")
+    dead = (each for end in (b"", b".DQ") for each in _holders(view, place.prefix, place.name + end)[1])
+    return bool(recent) and all(beats.score(each) > view.now_ms - TAKEN_BACK_MS for each in dead)
 
 
 def sample(view: View, place: Place) -> Sample | None:
@@ -74,13 +97,13 @@ def sample(view: View, place: Place) -> Sample | None:
         return None
     key = place.prefix + place.name
     length, ids = view.next_jobs(key, "left")
-    due = _due_in_dramatiq(view, place.prefix, place.name + b".DQ")
+    due, due_and_held = _due_in_dramatiq(view, place.prefix, place.name + b".DQ")
     sample = Sample(
         key,
         "left",
         waiting=length + len(due),
         heads=(),
-        delayed=max(view.length(key + b".DQ.msgs", b"hash") - len(due), 0),
+        delayed=max(view.length(key + b".DQ.msgs", b"hash") - len(due) - len(due_and_held), 0),
         failed=view.length(key + b".XQ", b"zset"),
     )
     if ids:
@@ -95,11 +118,11 @@ def sample(view: View, place: Place) -> Sample | None:
     sample.is_busy = held > 0
     sample.running = taken if len(recent) >= WORKERS_MAX else min(held, taken)
     abandoned = taken - sample.running
-    sample.waiting = length + len(due) + abandoned
+    sample.waiting = length + len(due) + len(due_and_held) + abandoned
     if abandoned:
         sample.dead_holders = dead if sample.running else [EVERY_HOLDER]
-    # A recent heartbeat may be that of an idle worker, which takes these jobs back at its next maintenance.
-    sample.heads = fingerprint(ids), fingerprint(due), int(abandoned > 0 and not recent)
+    is_left = bool(abandoned or due_and_held) and not _may_be_taken_back(view, place)
+    sample.heads = fingerprint(ids), fingerprint(due), int(is_left)
     return sample
 
 
