@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from ironkv.modules.queues.cli.listing import queues_in
 from tests.modules.queues.models import MODELS
 from tests.modules.queues.watching import MINUTE, SECOND, table, warnings
 from tests.support.queue_watch import client, single
@@ -120,3 +121,13 @@ def test_a_key_that_a_sample_reads_is_no_queue_and_a_queue_with_an_id_is_listed_
     client.ask("LPUSH a:b:1 one", "LPUSH a:b:2 two", f"LPUSH customer-{uuid}:3 three")
     single.advance(30 * SECOND)
     assert figures(single, "kind", "waiting") == {"a:b": ("Celery", 2), f"customer-{uuid}": ("Celery", 1)}
+
+
+def test_a_queue_of_celery_has_one_row_after_a_change_of_its_separator(single, client):
+    client.call(b"SADD", b"_kombu.binding.mail", b"mail\x06\x16\x06\x16mail")
+    client.call(b"LPUSH", b"mail\x06\x163", b"old")
+    single.advance(25 * SECOND)
+    client.ask("SADD _kombu.binding.mail mail::mail", "LPUSH mail one", "LPUSH mail:1 two")
+    single.advance(30 * SECOND)
+    assert [each.row.waiting for each in queues_in(single.leader().keyspace)] == [3]
+    assert "queues_waiting:3\r\n" in str(client.call(b"INFO", b"everything"), "utf-8")

@@ -18,6 +18,7 @@ from ironkv.features.pubsub.subscriptions import SubscriptionKind
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.modules.queues.node.waited_keys import WaitedKeys
 from ironkv.modules.queues.state.backlog import backlog_of
+from ironkv.modules.queues.state.libraries.celery import without_repeats
 from ironkv.modules.queues.state.search import QueueSearch
 from ironkv.modules.queues.state.table import urgency
 from ironkv.modules.queues.state.tracking import PERIOD_MS, TrackedQueue, extended, period_ends, track
@@ -183,7 +184,7 @@ class QueueWatch(Feature):
         result = SampledQueues(0, is_complete, [])
         views: dict[int, View] = {}
         patterns = None if self.group.settings.redirects else self._patterns  # then only those of this node
-        places = {**known, **found}
+        places = dict.fromkeys(without_repeats({**known, **found}))
         waited = [each for each in places if each.kind in _WAITED_KINDS]
         counts: Counter[str] = Counter()
         fastest = 0
@@ -252,7 +253,9 @@ class QueueWatch(Feature):
     def _in_order(self, places: Collection[Place]) -> Iterator[Place]:
         """Yield these queues, and then those that the search has found in the meantime."""
         yield from sorted(places, key=lambda each: each.kind in _WAITED_KINDS)
-        yield from [each for each in self._found if each not in places]
+        yield from [
+            each for each in without_repeats({**dict.fromkeys(places), **self._found}) if each not in places
+        ]
 
     def _tell(self, peer: str) -> None:
         """Send the table to a node that has restarted, because it may lead before the next round ends."""

@@ -1,7 +1,7 @@
 """Celery: a list for each priority. Taken jobs of all queues are in `unacked`, whether they run or not."""
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from fnmatch import fnmatchcase
 from typing import Final
 
@@ -11,6 +11,8 @@ from ironkv.modules.queues.state.view import EDGE_BYTES, Place, Sample, View, fi
 from ironkv.resp.replies import NULL_ARRAY
 
 BINDING: Final = b"_kombu.binding."
+SEPARATOR: Final = b"\x06\x16"
+"""The default of kombu's option `sep`."""
 
 
 _find_direct_binding: Final = re.compile(rb"(.+?)(\W{1,4}?)\2\1", re.DOTALL).fullmatch
@@ -149,4 +151,12 @@ def backlog(view: View, place: Place) -> int:
 def lists_of(place: Place) -> list[bytes]:
     """Return the keys of a queue's lists, the most urgent first."""
     first = place.prefix + place.name
-    return [first, *(b"%b%b%d" % (first, place.detail, priority) for priority in range(1, 10))]
+    separators = dict.fromkeys((place.detail, SEPARATOR))  # jobs may be left from before a change of `sep`
+    return [first, *(b"%b%b%d" % (first, each, priority) for priority in range(1, 10) for each in separators)]
+
+
+def without_repeats(places: Collection[Place]) -> list[Place]:
+    """Return the queues once each. After a change of `sep`, the binding with the default one stays."""
+    changed = (each for each in places if each.kind == "Celery" and each.detail != SEPARATOR)
+    repeats = {each._replace(detail=SEPARATOR) for each in changed}
+    return [each for each in places if each not in repeats]
