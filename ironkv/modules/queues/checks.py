@@ -51,6 +51,8 @@ def advice_for(queue: JobQueue) -> str:
     """Return what to do about a queue, for its finding and its row in the console; empty if all is well."""
     if queue.state != "stuck":
         return _FIND_THE_CAUSE if queue.recent_failures else ""
+    if queue.kind == "RQ" and queue.next_end == "min":
+        return "Its scheduled jobs are due, so start a worker with the option --with-scheduler"
     unless = "" if queue.kind in SHOWS_BUSY_WORKERS else ", unless all of them are busy with long jobs"
     return f"Start or restart its workers{unless}"
 

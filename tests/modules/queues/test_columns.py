@@ -95,15 +95,20 @@ def test_jobs_that_fail_much_faster_than_before_are_reported(single, client):
         assert not warnings(single.leader())
         client.ask("ZADD bull:flaky:failed " + " ".join(f"1 {minute}-{number}" for number in range(30)))
         single.advance(MINUTE)
+    later_s = single.leader().group.leader_time_ms() // 1000 + 3_600
     client.call(
-        b"ZADD", b"retry", *(each for n in range(5_000) for each in (b"%d" % n, sidekiq_job(n, "mail")))
+        b"ZADD",
+        b"retry",
+        *(each for n in range(5_000) for each in (b"%d" % (later_s + n), sidekiq_job(n, "mail"))),
     )
     single.advance(10 * SECOND)
     ((subject, text),) = warnings(single.leader())
     assert subject == "failing jobs"
     assert text.startswith("5,000 jobs of the queue mail have failed in five minutes")
     assert figures(single, "delayed") == {"mail": (5_000,), "other": (0,), "flaky": (0,)}
-    client.call(b"ZADD", b"retry", *(each for n in range(500) for each in (b"0", sidekiq_job(n, "other"))))
+    client.call(
+        b"ZADD", b"retry", *(each for n in range(500) for each in (b"%d" % later_s, sidekiq_job(n, "other")))
+    )
     single.advance(7 * MINUTE)
     assert not warnings(single.leader())
     assert figures(single, "delayed")["mail"] == (None,), "a sample cannot divide so many jobs exactly"

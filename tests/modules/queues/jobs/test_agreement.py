@@ -92,3 +92,14 @@ def test_a_long_search_for_a_dead_workers_jobs_hides_no_other_waiting_job(monkey
     (queue,) = queues_in(keys.keyspace)
     listing = keys.listing(queue.place, dead=queue.dead_holders)
     assert (ids(listing.jobs), listing.is_complete) == (["next"], False)
+
+
+@pytest.mark.parametrize("library", ["RQ", "Dramatiq", "BullMQ", "Sidekiq", "SAQ"])
+def test_a_delayed_job_waits_once_it_is_due(library):
+    shop = SHOPS[library]
+    keys = Keys.of_shop(shop.place)
+    keys.now_ms += 3_700_000
+    keys.keyspace.advance(keys.now_ms)
+    listed = listed_as_counted(keys, ("waiting", "delayed"))
+    assert shop.arguments.format(1045) in [job.arguments for job in listed["waiting"]]
+    assert not listed["delayed"]

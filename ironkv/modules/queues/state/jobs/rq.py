@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from typing import Final
 
 from ironkv.modules.queues.state.jobs import payloads
@@ -111,6 +111,7 @@ def waiting(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
         yield job
     for entry in _registry(reader, place, b"queue", "left"):
         yield _job(reader, place, entry.value, b"enqueued_at", entry)
+    yield from islice(_scheduled(reader, place), _count_due(reader, place))
     for limit in reader.members(place.prefix + b"rl-keys"):  # a limit may hold jobs of several queues
         for entry in reader.elements(b"%brl:%b:rate_limited" % (place.prefix, limit), "min"):
             if reader.fields(b"%bjob:%b" % (place.prefix, entry.value), b"origin") == [place.name]:
@@ -127,11 +128,19 @@ def running(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
         yield job
 
 
-def delayed(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
-    for entry in _registry(reader, place, b"scheduled"):
+def _count_due(reader: KeyReader, place: Place) -> int:
+    return reader.count_up_to(_key(place, b"scheduled"), reader.now_ms // 1000)
+
+
+def _scheduled(reader: KeyReader, place: Place, start: int = 0) -> Iterator[ListedJob]:
+    for entry in reader.elements(_key(place, b"scheduled"), "min", start):
         job = _job(reader, place, entry.value, b"ended_at", entry)
         job.due_ms = payloads.unix_ms(entry.score, 1000)
         yield job
+
+
+def delayed(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
+    yield from _scheduled(reader, place, _count_due(reader, place))
     for entry in chain(_registry(reader, place, b"ready"), _registry(reader, place, b"deferred")):
         job = _job(reader, place, entry.value, b"created_at", entry)
         job.note = job.note or "waits for other jobs"

@@ -1,14 +1,14 @@
 """Sidekiq: whole jobs in JSON. The sorted sets `schedule`, `retry` and `dead` mix the jobs of all queues."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from heapq import merge
+from itertools import islice
 from typing import Any
 
 from ironkv.modules.queues.state.jobs import payloads
 from ironkv.modules.queues.state.jobs.job import ListedJob
 from ironkv.modules.queues.state.jobs.payloads import TEXT_MAX, decoded, line, record
-from ironkv.modules.queues.state.jobs.reader import KeyReader
-from ironkv.modules.queues.state.table import End
+from ironkv.modules.queues.state.jobs.reader import KeyReader, QueueEntry
 from ironkv.modules.queues.state.view import Place
 from ironkv.resp.quoting import decode_text
 
@@ -46,6 +46,7 @@ def waiting(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
         job = job_of(decoded(entry.value)) or ListedJob(arguments=payloads.raw(entry.value))
         job.entry = entry
         yield job
+    yield from _with_delay(reader, place, is_due=True)
 
 
 def running(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
@@ -64,9 +65,9 @@ def running(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
                 yield job
 
 
-def _in_set(reader: KeyReader, place: Place, name: bytes, end: End) -> Iterator[ListedJob]:
-    """Yield the queue's jobs in one of the shared sets, each with its score as `due_ms`."""
-    for entry in reader.elements(place.prefix + name, end):
+def _of_queue(place: Place, entries: Iterable[QueueEntry]) -> Iterator[ListedJob]:
+    """Yield the queue's jobs among those of a shared set, each with its score as `due_ms`."""
+    for entry in entries:
         message = record(decoded(entry.value))
         if message.get("queue") == decode_text(place.name) and (job := job_of(message)):
             job.entry = entry
@@ -74,13 +75,21 @@ def _in_set(reader: KeyReader, place: Place, name: bytes, end: End) -> Iterator[
             yield job
 
 
-def delayed(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
-    sets = (_in_set(reader, place, name, "min") for name in (b"retry", b"schedule"))
+def _with_delay(reader: KeyReader, place: Place, *, is_due: bool) -> Iterator[ListedJob]:
+    sets = []
+    for key in (place.prefix + b"retry", place.prefix + b"schedule"):
+        due = reader.count_up_to(key, reader.now_ms // 1000)
+        entries = islice(reader.elements(key, "min"), due) if is_due else reader.elements(key, "min", due)
+        sets.append(_of_queue(place, entries))
     return merge(*sets, key=lambda job: job.due_ms or 0)
 
 
+def delayed(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
+    return _with_delay(reader, place, is_due=False)
+
+
 def failed(reader: KeyReader, place: Place) -> Iterator[ListedJob]:
-    for job in _in_set(reader, place, b"dead", "max"):
+    for job in _of_queue(place, reader.elements(place.prefix + b"dead", "max")):
         job.since_ms = job.due_ms
         job.due_ms = None
         yield job

@@ -65,7 +65,8 @@ LIBRARIES: Final = {
         bullmq.sample, bullmq.find, (b":meta\n",), b"bull:", bullmq.claim, bullmq.backlog, "removeOnComplete"
     ),
     "Sidekiq": QueueLibrary(
-        sidekiq.sample, sidekiq.find, (b"queues\n",), b"", sidekiq.claim, sidekiq.backlog, "dead_max_jobs"
+        sidekiq.sample, sidekiq.find, (b"queues\n", b"schedule\n"), b"", sidekiq.claim, sidekiq.backlog,
+        "dead_max_jobs",
     ),
     "arq": QueueLibrary(
         arq.sample, arq.find, (b"arq:queue", b":health-check\n"), b"", arq.claim, arq.backlog, "keep_result"

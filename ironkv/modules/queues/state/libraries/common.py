@@ -69,14 +69,16 @@ class Shares(NamedTuple):
     """False if `jobs` is extrapolated from a sample that has several queues, or jobs that cannot be read."""
 
 
-def shares_of(view: View, key: bytes, queue_of: Callable[[bytes], bytes | None], maximum: int) -> Shares:
-    """Divide a sorted set among the queues, by up to `maximum` of its members, which are evenly spaced."""
+def shares_of(
+    view: View, key: bytes, queue_of: Callable[[bytes], bytes | None], maximum: int, part: slice = slice(None)
+) -> Shares:
+    """Divide a part of a sorted set among the queues, by up to `maximum` members, which are evenly spaced."""
     members = view.structure(key, b"zset")
-    if not members:
+    if not (every_rank := range(len(members or ()))[part]):
         return Shares(Counter())
-    length = len(members)
+    length = len(every_rank)
     count = min(length, maximum)
-    ranks = (at * (length - 1) // max(count - 1, 1) for at in range(count))
+    ranks = (every_rank[at * (length - 1) // max(count - 1, 1)] for at in range(count))
     seen = Counter(queue_of(members.members(rank, rank + 1)[0]) for rank in ranks)
     jobs = Counter({queue: each * length // count for queue, each in seen.items() if queue is not None})
     return Shares(jobs, None not in seen and (count == length or len(seen) == 1))

@@ -35,11 +35,10 @@ def _rate_limited(view: View, prefix: bytes) -> Shares:
         return origin
 
     limits = view.members(prefix + b"rl-keys", MIXED_MAX // 2 + 1)
-    if len(limits) > MIXED_MAX // 2:
-        return Shares(Counter(), is_exact=False)
     keys = (b"%brl:%b:rate_limited" % (prefix, each) for each in limits)
     parts = [shares_of(view, key, queue_of, MIXED_MAX // len(limits)) for key in keys]
-    return Shares(sum((each.jobs for each in parts), Counter()), all(each.is_exact for each in parts))
+    is_exact = len(limits) <= MIXED_MAX // 2 and all(each.is_exact for each in parts)
+    return Shares(sum((each.jobs for each in parts), Counter()), is_exact)
 
 
 def _workers(view: View, place: Place, names: list[bytes]) -> tuple[set[bytes], int, int, int]:
@@ -101,13 +100,15 @@ def sample(view: View, place: Place) -> Sample | None:
     failed = view.structure(registry(b"failed"), b"zset")
     expired = failed.up_to_score(view.now_ms // 1000) - failed.below_score(0) if failed else 0  # -1 is never
     held = sum(view.length(registry(kind), b"zset") for kind in (b"scheduled", b"deferred", b"ready"))
+    scheduled = view.structure(registry(b"scheduled"), b"zset")
+    due = scheduled.up_to_score(view.now_ms // 1000) if scheduled else 0  # only a scheduler moves these on
     limited = view.shared(_rate_limited, prefix)
     sample = Sample(
         key,
         "left",
-        waiting=length + view.length(key + b":intermediate", b"list"),
+        waiting=length + due + view.length(key + b":intermediate", b"list"),
         heads=(fingerprint(ids), 0),
-        delayed=held if limited.is_exact else None,
+        delayed=held - due if limited.is_exact else None,
         failed=len(failed or ()) - expired,
         idle=view.blocked(key),
         is_paused=view.has(prefix + b"suspended"),
@@ -132,6 +133,12 @@ def sample(view: View, place: Place) -> Sample | None:
         sample.dead_holders = [EVERY_HOLDER]
     if abandoned and not sample.workers:  # a live worker takes them back at its next cleanup
         sample.heads = fingerprint(ids), fingerprint(oldest)
+    elif due and not ids:
+        sample.key = registry(b"scheduled")
+        sample.next_end = "min"
+        sample.heads = 0, fingerprint(scheduled.members(0, 1))
+    if limited.jobs[place.name] and not limited.is_exact:
+        sample.waiting = None
     return sample
 
 

@@ -4,7 +4,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 from itertools import chain
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -43,13 +43,20 @@ class _SidekiqWork(msgspec.Struct):
 
 
 def find(view: View, key: bytes) -> Iterator[Place | None]:
-    prefix = key.removesuffix(b"queues")
+    prefix = key.removesuffix(b"queues" if key.endswith(b"queues") else b"schedule")
     if prefix and not prefix.endswith(b":"):
         return
+    if key.endswith(b"schedule"):  # `queues` lacks a queue until its first job is due
+        if any(map(_is_job, view.next_jobs(key, "min")[1])):
+            names = shares_of(view, key, _queue_of, MIXED_MAX).jobs
+            yield from (Place("Sidekiq", view.database.index, name, prefix) for name in names)
+        return
+    firsts = (job for each in (b"retry", b"dead") for job in view.next_jobs(prefix + each, "min")[1])
+    is_in_use = any(map(_is_job, firsts)) or view.stored(prefix + b"processes", b"set")
     for name in view.members(key):
         # Resque has keys of the same names, but other jobs, and takes them from the other end.
         _, jobs = view.next_jobs(b"%bqueue:%b" % (prefix, name), "right")
-        if b'"jid":' in jobs[0] if jobs else view.stored(prefix + b"processes", b"set"):
+        if b'"jid":' in jobs[0] if jobs else is_in_use:
             yield Place("Sidekiq", view.database.index, name, prefix)
         yield None
 
@@ -85,9 +92,30 @@ def _sidekiq_threads(view: View, prefix: bytes) -> tuple[Counter[bytes], Counter
     return (threads, running, busy) if len(names) <= WORKERS_MAX else None
 
 
-def _sidekiq_sets(view: View, prefix: bytes) -> list[Shares]:
-    """Return the scheduled jobs, those that wait for a retry, and the dead ones, by queue."""
-    return [shares_of(view, prefix + each, _queue_of, MIXED_MAX) for each in (b"schedule", b"retry", b"dead")]
+class _SharedSets(NamedTuple):
+    """The jobs of the sets that mix all queues."""
+
+    due: list[Shares]
+    later: list[Shares]
+    """Of `schedule` and of `retry`."""
+    dead: Shares
+    first_due: int
+    """Fingerprint of the job that a process would move to its queue next."""
+
+
+def _sidekiq_sets(view: View, prefix: bytes) -> _SharedSets:
+    due = []
+    later = []
+    firsts: list[bytes] = []
+    for key in (prefix + b"schedule", prefix + b"retry"):
+        jobs = view.structure(key, b"zset")
+        count = jobs.up_to_score(view.now_ms // 1000) if jobs else 0
+        due.append(shares_of(view, key, _queue_of, MIXED_MAX, slice(count)))
+        later.append(shares_of(view, key, _queue_of, MIXED_MAX, slice(count, None)))
+        firsts += jobs.members(0, 1) if count else []
+    return _SharedSets(
+        due, later, shares_of(view, prefix + b"dead", _queue_of, MIXED_MAX), fingerprint(firsts)
+    )
 
 
 def _queue_of(job: bytes) -> bytes | None:
@@ -101,7 +129,7 @@ def _queue_of(job: bytes) -> bytes | None:
 
 
 def sample(view: View, place: Place) -> Sample | None:
-    if not view.has(place.prefix + b"queues"):
+    if not any(view.has(place.prefix + each) for each in (b"queues", b"schedule")):
         return None
     key = b"%bqueue:%b" % (place.prefix, place.name)
     length, jobs = view.next_jobs(key, "right")
@@ -124,12 +152,16 @@ def sample(view: View, place: Place) -> Sample | None:
         sample.is_busy = place.name in busy
     else:  # a process lives, or its hash would have expired
         sample.is_busy = True
-    schedule, retry, dead = view.shared(_sidekiq_sets, place.prefix)
-    if schedule.is_exact and retry.is_exact:
-        sample.delayed = schedule.jobs[place.name] + retry.jobs[place.name]
+    due, later, dead, first_due = view.shared(_sidekiq_sets, place.prefix)
+    if due_jobs := sum(each.jobs[place.name] for each in due):
+        sample.waiting = length + due_jobs if all(each.is_exact for each in due) else None
+        # Any process moves the due jobs of all queues, which is no progress of a queue that has other jobs.
+        sample.heads = fingerprint(jobs), 0 if jobs else first_due
+    if all(each.is_exact for each in (*due, *later)):
+        sample.delayed = sum(each.jobs[place.name] for each in later)
     if dead.is_exact:
         sample.failed = dead.jobs[place.name]
-    sample.failures = retry.jobs[place.name] + dead.jobs[place.name]
+    sample.failures = sum(each.jobs[place.name] for each in (due[1], later[1], dead))
     return sample
 
 
