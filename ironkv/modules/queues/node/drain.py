@@ -131,7 +131,7 @@ class Turns:
         self._has_added_jobs = False
 
 
-class _ShardView(View):
+class _OwnKeysView(View):
     """A view in which the keys of other shards are missing.
 
     To find the prefix of `bull:{mail}:wait`, BullMQ's `claim` first looks at `bull:meta`, in another slot.
@@ -203,7 +203,7 @@ class Drain:
     # -- what a request means
 
     def _view(self, index: int) -> View:
-        return _ShardView(self._keyspace.database(index), self._keyspace.now_ms, None)
+        return _OwnKeysView(self._keyspace.database(index), self._keyspace.now_ms, None)
 
     def _leading_claim(
         self, view: View, sender: object, requests: Requests
