@@ -5,6 +5,7 @@ import os
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
+from rich.cells import cell_len
 from rich.table import Table
 
 from ironkv.admin.client.connection import ErrorReply
@@ -100,7 +101,7 @@ def run(options: argparse.Namespace) -> int:
         output.as_json(queue | {"jobs": jobs, "has_more": found.has_more, "is_complete": found.is_complete})
         return 0
     if jobs:
-        output.report(_table(jobs))
+        output.report(_shown(jobs, output.out.width if output.out.is_terminal else None))
     elif found.is_complete:
         output.line(f"the queue {name} has no {stage} jobs")
     if found.has_more:
@@ -161,8 +162,8 @@ def _plain_keys(sources: Sequence[JobSource], key: bytes, options: argparse.Name
     return []
 
 
-def _table(jobs: Sequence[dict[str, Any]]) -> Table:
-    """Return the table of these documents, without the columns that no job fills."""
+def _shown(jobs: Sequence[dict[str, Any]], width: int | None) -> Table:
+    """Return a table with the columns that some job fills. If it exceeds `width`, each cell gets a line."""
     columns = {
         "id": [job["id"] for job in jobs],
         "task": [job["task"] for job in jobs],
@@ -173,11 +174,24 @@ def _table(jobs: Sequence[dict[str, Any]]) -> Table:
         "note": [job["note"] for job in jobs],
     }
     columns = {title: cells for title, cells in columns.items() if any(cells) or title == "arguments"}
+    if width and sum(max(map(cell_len, (title, *cells))) + 2 for title, cells in columns.items()) > width + 2:
+        return _one_below_another(columns)
     table = output.table("", *columns)
-    if "id" in columns:
-        table.columns[0].no_wrap = True  # so that it can be copied
     for cells in zip(*columns.values(), strict=True):
         output.row(table, *cells)
+    return table
+
+
+def _one_below_another(columns: dict[str, list[str]]) -> Table:
+    table = output.table("", "field", "value")
+    table.show_header = False
+    table.columns[0].style = "bold"
+    for number, cells in enumerate(zip(*columns.values(), strict=True)):
+        if number:
+            output.row(table, "", "")
+        for title, cell in zip(columns, cells, strict=True):
+            if cell:
+                output.row(table, title.lstrip(">"), cell)
     return table
 
 
