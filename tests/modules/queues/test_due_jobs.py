@@ -32,7 +32,7 @@ def test_due_jobs_of_sidekiq_and_rq_are_stuck_without_a_process_that_moves_them(
     now_s = single.leader().group.leader_time_ms() // 1000
     for prefix, key in (("a:", "schedule"), ("b:", "retry")):
         for due_s in (now_s, now_s + 3_600):
-            client.ask(f'ZADD {prefix}{key} {due_s} {{"queue":"mail","jid":{due_s}}}')
+            client.ask(f'ZADD {prefix}{key} {due_s} {{"class":"A","queue":"mail","args":[],"jid":{due_s}}}')
     client.ask("SADD b:queues mail", "SADD rq:queues rq:queue:rq")
     client.ask(f"ZADD rq:scheduled:rq {now_s} now {now_s + 3_600} later")
     single.advance(6 * MINUTE)
