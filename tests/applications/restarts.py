@@ -277,5 +277,5 @@ def write_readme_row(readme: Path, results: Results) -> None:
         ours, theirs = results[KILLED, "Celery"]
         lost = HARMS["lost"]
         cells = [f"its worker is killed {ours.restarts} times", lost.times(ours.lost)]
-        cells += [f"**{lost.times(theirs.lost)}** on a single server", "the same"]
+        cells += [f"**{lost.times(theirs.lost)}** on a single server", "not measured"]
         readme.write_text(README_ROW.sub(f"| {' | '.join(cells)} |", readme.read_text()))
