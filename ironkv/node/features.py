@@ -155,7 +155,7 @@ class Features:
         # This comes first, so that the others have the cluster's settings when the node begins to serve.
         self.in_effect = SettingsInEffect(server, self.lineage)
         self.edited_settings = EditedSettings(server, self.in_effect)
-        self.memory = NodeMemory(server, self.in_effect)
+        self.memory = NodeMemory(server)
         self.rate_limits = RateLimits(server)
         self.timeouts = Timeouts(server)
         self.outages = Outages(server)

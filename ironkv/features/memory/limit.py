@@ -11,7 +11,6 @@ So it also evicts when free memory is low (design/costs-and-memory.md).
 """
 
 import logging
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from ironkv.features.memory import machine_memory
@@ -72,22 +71,23 @@ def _floor(maxmemory: int) -> int:
 class ReachableLimit:
     """The owner of `limits.maxmemory`, which is the configured value unless the container is too small."""
 
-    def __init__(self, settings: Settings, is_default: Callable[[], bool]) -> None:
+    def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._is_default = is_default
         self._configured = settings.limits.maxmemory
         """The configured or default limit in bytes. It applies again if the container grows."""
         self._without_machine = safe_maxmemory(process_limit() or 0)
         """The default that follows from the container or `ulimit` alone; 0 (no limit) without either."""
-
-    @property
-    def is_default_of_machine(self) -> bool:
+        self.is_default_of_machine = (
+            settings.has_default_maxmemory and self._configured != self._without_machine
+        )
         """Whether the limit is the default, and was derived from the machine's total memory."""
-        return self._is_default() and self._configured not in (0, self._without_machine)
 
     def note_configured(self) -> None:
         """Record the current value of `limits.maxmemory` as the one that the operator has configured."""
         self._configured = self._settings.limits.maxmemory
+        self.is_default_of_machine = (
+            self._settings.has_default_maxmemory and self._configured != self._without_machine
+        )
 
     def ignore_machine(self) -> None:
         """Replace the default by that for the container or `ulimit`, or by no limit if there is neither."""

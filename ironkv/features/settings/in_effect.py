@@ -148,10 +148,6 @@ class SettingsInEffect(Feature, Observer):
         shared = self._of_cluster().shared.get(PASSWORD)
         return shared is not None and bool(shared.value)
 
-    def has_default_maxmemory(self) -> bool:
-        """Return whether `limits.maxmemory` follows from the machine's memory, because nothing has set it."""
-        return self._values.get(MAXMEMORY) is None
-
     def refresh(self) -> None:
         """Put the values into effect that have changed since the last call."""
         self.group.events.applied.unsubscribe(self._on_applied)
@@ -171,6 +167,8 @@ class SettingsInEffect(Feature, Observer):
     def _apply(self, values: Mapping[str, bytes | None]) -> None:
         changes = {key: cluster_values.decoded(key, value) for key, value in sorted(values.items())}
         log.info("settings in effect: %s", ", ".join(f"{key} = {value!r}" for key, value in changes.items()))
+        if MAXMEMORY in values:
+            self.settings.note_source_of_maxmemory(is_default=values[MAXMEMORY] is None)
         if isinstance(clients := changes.get(MAXCLIENTS), int):
             changes[MAXCLIENTS] = allowed = raise_open_files_limit(clients)
             if allowed < clients:
