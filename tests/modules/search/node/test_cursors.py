@@ -213,11 +213,11 @@ def test_an_idle_cursor_ends(leader: Client, cluster: Cluster, monkeypatch: pyte
 def test_one_user_gets_half_of_each_limit(
     limit: str, leader: Client, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    leader.ask(*(f"ACL SETUSER {name} on nopass +@all ~*" for name in "ab"), f"CONFIG SET maxmemory {2**40}")
+    leader.ask(*(f"ACL SETUSER {name} on nopass +@all ~*" for name in "ab"), f"CONFIG SET maxmemory {2**27}")
     cluster.advance(100)
     id_ = one(leader, OPEN)[1]
     size = int(info(leader)["search_used_memory_cursors"])
-    room = {"CURSORS_MAX": 2, "BYTES_MAX": 2 * size, "MAXMEMORY_SHARE": 2 * size / 2**40}
+    room = {"CURSORS_MAX": 2, "BYTES_MAX": 2 * size, "MAXMEMORY_SHARE": 2 * size / 2**27}
     monkeypatch.setattr(cursors, limit, room[limit])
     complaint = "too many open cursors" if limit == "CURSORS_MAX" else "OOM"
     assert complaint in str(one(leader, OPEN))
