@@ -18,6 +18,7 @@ def cluster(make_cluster: Maker, request: pytest.FixtureRequest, monkeypatch: py
     return made
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("moment", ["the pop is not committed", "the reply is under way"])
 @pytest.mark.parametrize("cause", ["replacement", "stop", "stop amid a pipeline", "end of input"])
 def test_a_job_that_is_being_popped_arrives(

@@ -10,6 +10,7 @@ def runs_after_failover(proxy: VirtualProxy, app: Application) -> bool:
     return app.ask("MULTI", "INCR n", "EXEC")[-1] is not None
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("writes", "is_changed"),
     [

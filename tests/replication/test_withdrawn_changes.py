@@ -31,6 +31,7 @@ def members_after_repair(cluster):
     return len(cluster.leader().core.configuration.everybody)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("leaves", ["half_close", "vanish", None])
 @pytest.mark.parametrize("removed", ["leader", "follower"])
 @pytest.mark.parametrize("asked", ["leader", "follower", "proxy"])

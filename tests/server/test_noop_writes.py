@@ -106,6 +106,7 @@ def test_a_deposed_leader_answers_no_forwarded_no_op(make_cluster: Maker, way: s
     assert client.take() == [None]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("pop", ["BRPOP a b 0", "BLMOVE b c RIGHT LEFT 0", "BLMPOP 0 2 a b LEFT"])
 def test_a_job_for_a_waiting_worker_costs_one_entry(make_cluster: Maker, way: str, pop: str) -> None:

@@ -52,6 +52,7 @@ def test_nothing_is_logged(make_cluster, way):
     assert (calls(cluster.leader(), b"sort"), calls(cluster.leader(), b"sort_ro")) == (1, 0)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("line", STORES)
 def test_a_destination_is_written_on_every_node(make_cluster, way, line):
@@ -111,6 +112,7 @@ def test_a_deposed_leader_does_not_answer_from_its_old_data(make_cluster, way):
     assert client.take() == [READS["SORT l"]]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("has_arrived", [False, True])
 def test_a_pipeline_that_a_failover_interrupts_runs_once(make_cluster, way, has_arrived):

@@ -42,6 +42,7 @@ def client(request: pytest.FixtureRequest, make_cluster: Maker, monkeypatch: pyt
     return made
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("command", "limit"), ON_KEYS + ON_TABLES)
 def test_a_transaction_changes_nothing(client: Any, command: Any, limit: str) -> None:
     client.send("MULTI", "LPOP q")
@@ -52,6 +53,7 @@ def test_a_transaction_changes_nothing(client: Any, command: Any, limit: str) ->
     assert client.ask("LLEN q") == [1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("command", "limit"), ON_KEYS)
 def test_a_script_changes_nothing(client: Any, command: str, limit: str) -> None:
     script = b"redis.call('LPOP', 'q') redis.pcall(unpack(ARGV)) return 1"

@@ -41,6 +41,7 @@ def incr_until_limited() -> list[str]:
     return ["INCR a"] * (RATE + 1)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "command",
     [
@@ -117,6 +118,7 @@ def test_a_stranger_is_refused(cluster: Cluster) -> None:
     assert stranger.ask(*["AUTH guess"] * (2 * RATE))[RATE:] == [LIMITED]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("start", [["MULTI x"], ["AUTH bob pw", "MULTI"]], ids=["arity", "NOPERM"])
 @pytest.mark.parametrize("command", ["INCR a", "GET a", "PING", "SELECT 0"])
 def test_requests_behind_a_refused_multi_wait(

@@ -16,6 +16,7 @@ PUSHES = encode([b"RPUSH", b"list", *(b"%02d" % number for number in range(100))
 """Requests of 100 kB on the wire."""
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("cause", ["blocked", "no leader", "hanging disks"])
 def test_counted_memory_is_close_to_the_allocated(make_cluster: Maker, way: str, cause: str) -> None:

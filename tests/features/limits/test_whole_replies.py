@@ -95,6 +95,7 @@ def strings_in(reply):
     return [each for item in reply for each in strings_in(item)] if isinstance(reply, list) else [reply]
 
 
+@pytest.mark.sweep
 @PATHS
 @pytest.mark.parametrize(
     "name",
@@ -324,6 +325,7 @@ def test_a_costly_json_path_takes_the_writes_with_it(cluster, monkeypatch, path)
     assert ask(cluster, "EXISTS q") == [1]
 
 
+@pytest.mark.sweep
 @pytest.mark.extended
 @pytest.mark.parametrize(
     ("call", "named"),

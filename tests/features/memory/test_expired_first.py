@@ -110,6 +110,7 @@ def test_the_writes_go_on_when_the_leader_changes(cluster: Cluster, full: Virtua
     assert not full.server.clients.gates
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("policy", "request_", "reply"),
     [

@@ -62,6 +62,7 @@ def test_the_channels_of_a_dead_node_give_way_to_new_ones(monkeypatch: pytest.Mo
     assert texts_after(recent, 0, b"1") == [b"x"]
 
 
+@pytest.mark.sweep
 @pytest.mark.extended
 @pytest.mark.parametrize("limit", [None, 256 << 20])
 @pytest.mark.parametrize(("channels", "size"), [(1, 10), (1 << 60, 10), (1 << 60, 5_000)])

@@ -35,6 +35,7 @@ def lose_leader_before_it_replies(site: Site, *requests: str) -> list:
     return workers
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("request_", "reply"),
     [("BLPOP jobs 0", [b"jobs", JOB]), ("RPOP jobs", JOB), ("LMPOP 1 jobs LEFT", [b"jobs", [JOB]])],
@@ -66,6 +67,7 @@ def test_delivered_job_is_freed_on_all_nodes(site):
         assert held(site) == [0, 0, 0]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kilobytes", [300, 2_100, 3_100, 4_200])
 @RELAYED
 def test_large_job_returns_if_its_worker_dies_while_it_reads(site, kilobytes):

@@ -28,6 +28,7 @@ def logged_pops(site: Site) -> int:
 # -- what returns
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "request_",
     [
@@ -106,6 +107,7 @@ def test_member_that_was_added_again_keeps_its_new_score(site):
     assert site.ask("ZRANGE due 0 -1 WITHSCORES") == [[b"c", b"-0.1", b"a", b"7", b"b", b"inf"]]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "obstacle", ["CONFIG SET maxmemory 1", "ACL SETUSER worker -@all", "ACL DELUSER worker"]
 )
@@ -122,6 +124,7 @@ def test_no_limit_and_no_permission_stops_a_return(site, obstacle):
 # -- what does not return
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "change",
     [
@@ -199,6 +202,7 @@ def test_reset_after_the_reply_proves_nothing_if_a_relay_may_be_in_between(site,
     assert site.jobs() == [b"c"]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     ("library", "then", "returns"),
     [
@@ -221,6 +225,7 @@ def test_reset_by_a_process_on_this_machine(site, monkeypatch, library, then, re
     assert site.jobs() == JOBS[0 if returns else 1 :]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "requests",
     [
@@ -271,6 +276,7 @@ def test_return_happens_once_although_its_answer_is_lost(site):
     assert [*cluster.leader().keyspace.tables.popped_keys.returned] == [1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kept_ms", [KEPT_MS, 2_000], ids=["reply is kept", "reply has expired"])
 def test_job_returns_after_an_outage(site, monkeypatch, kept_ms):
     monkeypatch.setattr(sessions, "KEPT_MS", kept_ms)

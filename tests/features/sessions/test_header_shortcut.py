@@ -89,6 +89,7 @@ def outcome(cluster: Cluster, chunks: Chunks, *, has_shortcut: bool) -> tuple[li
     return [*seen, *kept], any(sizes)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("case", [*ORDINARY_PATH, *SHORTCUT])
 def test_shortcut_does_what_the_loop_does(make_cluster: Maker, case: str) -> None:
     chunks = ORDINARY_PATH.get(case) or SHORTCUT[case]

@@ -31,6 +31,7 @@ def cluster(make_cluster: Maker) -> Cluster:
     return made.advance(200)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("way", ["proxy", "follower"])
 @pytest.mark.parametrize("name", PIPELINES)
 def test_no_receipt_holds_a_secret(

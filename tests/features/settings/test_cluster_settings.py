@@ -363,6 +363,7 @@ def before_upgrade(make_cluster: Maker, *timeouts: int) -> Cluster:
     return cluster
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("timeouts", [(1, 1, 3), (1, 2, 3), (0, 0, 3)])
 @pytest.mark.parametrize("change", ["command", "edit"])
 def test_nodes_that_differ_keep_their_values_until_the_next_change(
@@ -410,6 +411,7 @@ def leave_alone(cluster: Cluster, name: str, **server: object) -> None:
     cluster.boot(name).advance(2_500)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("timeouts", [(3, 1, 1), (3, 2, 1), (3, 0, 0)])
 @pytest.mark.parametrize("change", ["command", "edit"])
 def test_node_that_differed_at_the_upgrade_undoes_no_later_change(

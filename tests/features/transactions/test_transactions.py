@@ -195,6 +195,7 @@ SPARES = [
 ]  # fmt: skip
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("line", TOUCHES)
 def test_change_of_a_watched_key_aborts_exec(leader: VirtualNode, line: str) -> None:
     client = leader.client()

@@ -68,6 +68,7 @@ def test_a_new_leader_tries_a_path_on_the_documents_that_it_has_not_applied_yet(
     assert str(clients[0].take()[0]).startswith(REFUSED)
 
 
+@pytest.mark.slow
 def test_a_value_for_many_matches_needs_room_for_all(leader: VirtualNode) -> None:
     leader.client().ask("CONFIG SET limits.max_json_document_bytes 512mb")
     client = leader.client()

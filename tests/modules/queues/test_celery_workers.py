@@ -31,6 +31,7 @@ def rows(cluster):
     return {name: (row["waiting"], row["state"]) for name, row in table(cluster.leader()).items()}
 
 
+@pytest.mark.slow
 def test_a_killed_worker_that_holds_all_jobs_raises_the_alert(single, client):
     for name in ("celery", "büro", "later", "empty"):
         declare_celery(client, name)
@@ -70,6 +71,7 @@ def test_only_a_subscription_of_the_same_application_shows_a_live_worker(single,
     }  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_leftover", [False, True])
 def test_a_worker_that_finishes_its_job_after_sigterm_is_not_dead(single, client, has_leftover):
     declare_celery(client)

@@ -116,6 +116,7 @@ def free_space(monkeypatch, shop, megabytes, names=None):
 # -- the last tenth
 
 
+@pytest.mark.sweep
 @for_each_library
 @pytest.mark.parametrize("prefix", ["", "{shop}:"])
 def test_jobs_are_refused_before_other_data_and_a_full_node_drains(shop, model, prefix):

@@ -18,6 +18,7 @@ ROOT = Path(__file__).parents[3]
 PAGES = ("README.md", "docs/monitoring.md")
 
 
+@pytest.mark.slow
 def test_the_pages_show_what_the_command_prints(
     make_cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ):

@@ -13,6 +13,7 @@ def states(cluster):
     return {name: row["state"] for name, row in table(cluster.leader()).items()}
 
 
+@pytest.mark.slow
 def test_a_simple_worker_of_rq_lives_as_long_as_its_subscription(single, client):
     workers = []
     for name in ("timeout", "endless"):
@@ -30,6 +31,7 @@ def test_a_simple_worker_of_rq_lives_as_long_as_its_subscription(single, client)
     assert states(single) == {"timeout": "stuck", "endless": "stuck"}
 
 
+@pytest.mark.slow
 def test_a_silent_worker_of_dramatiq_lives_until_it_misses_a_delayed_job(single, client):
     now_ms = single.leader().group.leader_time_ms()
     for name, held in (("full", 500), ("killed", 499)):
@@ -49,6 +51,7 @@ def test_a_silent_worker_of_dramatiq_lives_until_it_misses_a_delayed_job(single,
     assert states(single)["full"] == "stuck"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("elements", "state"),
     [

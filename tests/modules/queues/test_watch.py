@@ -55,6 +55,7 @@ def test_sampling_adds_nothing_to_the_log_or_the_statistics(single, client):
     assert "queue_table" not in fields(node, "everything")
 
 
+@pytest.mark.slow
 def test_queues_that_move_pause_or_have_a_busy_worker_are_not_stuck(single, client):
     node = single.leader()
     for name in ("long", "urgent"):
@@ -119,6 +120,7 @@ def test_a_node_takes_the_table_while_it_loads_and_has_no_raft_core_yet(cluster,
     assert table(follower)["celery"]["waiting"] == 1
 
 
+@pytest.mark.slow
 def test_a_node_that_leads_right_after_its_restart_has_the_table(cluster):
     client = cluster.leader().client()
     declare_celery(client)
@@ -206,6 +208,7 @@ def test_replies_and_locks_do_not_crowd_out_a_queue(single, client):
     ]
 
 
+@pytest.mark.slow
 def test_mailboxes_are_no_queues_although_few_are_waited_for_at_a_time(single, client):
     for start in range(0, 40, 10):
         users = [f"inbox:{number}" for number in range(start, start + 10)]
@@ -241,6 +244,7 @@ def test_each_consumer_group_is_a_queue_in_any_database(single, client):
     assert shown == {"payments (slow)": (3, 4, 0, 0), "payments (fast)": (3, 0, 3, 1)}
 
 
+@pytest.mark.slow
 def test_a_backlog_that_keeps_growing_is_filling_but_one_burst_is_not(single, client):
     node = single.leader()
     client.ask("CONFIG SET maxmemory 8mb")
@@ -264,6 +268,7 @@ def test_a_backlog_that_keeps_growing_is_filling_but_one_burst_is_not(single, cl
     assert not warnings(node)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("first", "later"), [(500_000, 10), (10, 20_000)])
 @pytest.mark.parametrize(
     ("declare", "push", "job"),
@@ -283,6 +288,7 @@ def test_the_growth_follows_from_the_size_of_new_jobs(single, client, declare, p
     assert later // 30 <= growth <= (later + 1000) // 30
 
 
+@pytest.mark.slow
 def test_the_lag_of_a_capped_stream_fills_no_memory(single, client):
     def add(count):
         client.ask(*[f"XADD events MAXLEN 300 * data {'x' * 1000}"] * count)
@@ -423,6 +429,7 @@ KEYS = """
 """
 
 
+@pytest.mark.slow
 def test_no_type_or_content_of_a_librarys_keys_causes_an_exception(single, client):
     chance = random.Random(1)
     keyspace = single.leader().keyspace

@@ -92,6 +92,7 @@ COMBINING = [
 ]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_draft", [False, True])
 @pytest.mark.parametrize(("command", "line"), COMBINING)
 def test_the_budget_holds_within_a_command_with_many_operands(

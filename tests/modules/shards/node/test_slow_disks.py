@@ -25,6 +25,7 @@ def reply_of(shards: Shards, client: Client) -> Any:
     raise AssertionError("there is no reply")
 
 
+@pytest.mark.slow
 def test_requests_wait_for_a_slow_hand_over(shards: Shards, first: Shard, second: Shard) -> None:
     third = shards.add()
     shards.move(str(A), second)
