@@ -52,6 +52,7 @@ def send_in_one_batch(outage: Outage, pipelines) -> list:
     return clients
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("comparison_ms", [0, 30_000])
 def test_other_clients_wait_for_the_comparison_and_get_their_replies(
     outage: Outage, monkeypatch: pytest.MonkeyPatch, comparison_ms: int

@@ -14,6 +14,7 @@ from tests.support.virtual_proxy import VirtualProxy
 pytestmark = pytest.mark.extended
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(
     "requests", ["INCR n", "GET k, INCR n", "MULTI, INCR n, EXEC", SCRIPT, "BLPOP jobs 0"]
 )
@@ -123,6 +124,7 @@ def test_a_held_write_is_not_blamed_for_lost_leaders(make_cluster: Maker) -> Non
     assert outage.release_disks() == [1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("sync_ms", [700, 3_000, 5_000])
 def test_steadily_slow_disks_serve_a_patient_client(outage: Outage, sync_ms: int) -> None:
     cluster = outage.cluster

@@ -51,6 +51,7 @@ def test_clients_wait_for_a_long_script_without_an_error(outage: Outage) -> None
     assert (author.take(), reader.take()) == ([1], [])
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("requests", ["INCR n", "GET k, INCR n", "MULTI, INCR n, EXEC", SCRIPT])
 def test_retries_during_a_long_script_leave_no_copies(outage: Outage, requests: str) -> None:
     start_script(outage, 15_000)
@@ -60,6 +61,7 @@ def test_retries_during_a_long_script_leave_no_copies(outage: Outage, requests: 
     assert outage.codes("INCR n") == [1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("requests", ["INCR n", "MULTI, INCR n, EXEC", SCRIPT, "INCR n, GET n, INCR n"])
 @pytest.mark.parametrize("cause", ["script", "disks"])
 def test_a_write_that_waits_in_a_batch_is_dropped(outage: Outage, requests: str, cause: str) -> None:
@@ -103,6 +105,7 @@ def test_a_script_shorter_than_an_outage_answers_a_client_that_has_half_closed(o
     assert outage.codes() == [1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("command", [b"EVAL", b"EVAL_RO"])
 def test_short_scripts_in_a_row_are_no_outage(outage: Outage, command: bytes) -> None:
     """Two clients repeat a script of 0.4 s that only reads, and a third one half-closes, as `nc` does."""
@@ -177,6 +180,7 @@ def test_retries_leave_no_copies_at_a_follower_whose_disk_hangs(make_cluster: Ma
     assert outage.codes("GET a", "INCR n") == [b"1", 1]
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("kind", ["SCRIPT", "FUNCTION"])
 def test_a_new_connection_can_kill_the_script(outage: Outage, kind: str) -> None:
     leader = outage.cluster.leader()

@@ -44,6 +44,7 @@ def _ask(cluster: Cluster, request: str) -> Any:
 # -- a hand-over
 
 
+@pytest.mark.sweep
 @everywhere
 @pytest.mark.parametrize("way", ["SIGTERM", "RAFT TRANSFER", "RAFT TRANSFER FORCE"])
 @pytest.mark.parametrize("script_ms", [300, 2_000])

@@ -217,6 +217,7 @@ def test_the_wait_does_not_count_towards_the_idle_timeout(make_cluster: Maker, w
 # -- a client that hangs up
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("requests", ["INCR n", "GET k, INCR n", "MULTI, INCR n, EXEC", SCRIPT])
 @pytest.mark.parametrize("waited_ms", [0, LONG_MS], ids=["at once", "later"])
 def test_the_requests_of_a_client_that_hangs_up_are_dropped(

@@ -91,6 +91,7 @@ def reconnect(proxy: VirtualProxy) -> None:
     proxy.cluster.advance(1_000)
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("is_rewound", [False, True])
 @pytest.mark.parametrize("has_progress", [False, True])
 @pytest.mark.parametrize("count", [1, 3])

@@ -71,6 +71,7 @@ def test_a_link_may_end_within_an_entry(proxy: VirtualProxy, app: Application, h
     ]  # fmt: skip
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize(("size", "lost"), [(1, 1), (3, 2), (3, 3), (5, 2)])
 @pytest.mark.parametrize("outage_ms", [500, 30_000])
 def test_a_subscriber_outlasts_the_loss_of_many_nodes(

@@ -72,6 +72,7 @@ def replace(cluster: Cluster, name: str) -> None:
     cluster.boot(name).advance(3_000)
 
 
+@pytest.mark.sweep
 @pytest.mark.extended
 @pytest.mark.parametrize("odd", ["node1", "node2", "node3"])
 @pytest.mark.parametrize("has_snapshot", [False, True])

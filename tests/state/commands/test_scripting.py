@@ -31,6 +31,7 @@ def calls(name: str) -> list[list[bytes]]:
     return found
 
 
+@pytest.mark.sweep
 @pytest.mark.extended
 @pytest.mark.parametrize("name", ["language", "redis_calls", "libraries"])
 @pytest.mark.parametrize("proto", [2, 3])

@@ -47,6 +47,7 @@ def run(local: Local, commands: Callable[[int], str], numbers: list[int]) -> int
     return local.keyspace.settled_bytes()
 
 
+@pytest.mark.sweep
 @pytest.mark.extended
 @pytest.mark.parametrize("shape", SHAPES)
 def test_the_count_follows_the_allocated_memory_up_and_down(shape: str) -> None:
