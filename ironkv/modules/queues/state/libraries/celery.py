@@ -45,7 +45,7 @@ def find(view: View, key: bytes) -> Iterator[Place | None]:
 
 def routes_to(place: Place, bindings: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
     """Return the routing key and the pattern of those bindings of an exchange that lead to this queue."""
-    parts = (each.split(place.detail or b"\x06\x16", 2) for each in bindings)
+    parts = (each.split(place.detail or SEPARATOR, 2) for each in bindings)
     return [(each[0], each[1]) for each in parts if each[2:] == [place.name]]
 
 
