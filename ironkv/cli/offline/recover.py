@@ -7,7 +7,6 @@ cluster cannot join it with their old data.
 """
 
 import argparse
-import contextlib
 import shlex
 from pathlib import Path
 from typing import Final, Protocol
@@ -173,10 +172,12 @@ def run(options: argparse.Namespace) -> int:
 
 def _copy_adopted_settings(old: Path, new: Path) -> None:
     """Copy the record without which a line of the files that is older than a CONFIG SET counts as an edit."""
-    with contextlib.suppress(OSError):  # a node runs without the file, and the old disk may be damaged
+    try:
         record = (old / ADOPTED_FILE).read_bytes()
-        with replacing(new / ADOPTED_FILE) as out:
-            out.write(record)
+    except OSError:  # a node runs without the file, and the old disk may be damaged
+        return
+    with replacing(new / ADOPTED_FILE) as out:
+        out.write(record)
 
 
 def _reset_time(keyspace: Keyspace) -> float:
