@@ -31,10 +31,10 @@ def find(view: View, key: bytes) -> Iterator[Place | None]:
         yield None
         if len(binding) > BINDING_MAX:
             continue
-        if b"\x06\x16" not in binding and (direct := _find_direct_binding(binding)):
+        if SEPARATOR not in binding and (direct := _find_direct_binding(binding)):
             name, separator = direct.groups()
         else:
-            separator = b"\x06\x16" if b"\x06\x16" in binding else b":"
+            separator = SEPARATOR if SEPARATOR in binding else b":"
             parts = binding.split(separator, 2)  # routing key, pattern and queue
             name = parts[2] if len(parts) == 3 else b""
         place = Place("Celery", view.database.index, name, prefix, separator)
@@ -138,7 +138,7 @@ def _place_of(view: View, key: bytes, headers: bytes) -> Place:
     routing = _find_routing_key(headers)
     if (found := _PRIORITY.fullmatch(key)) and not (routing and routing[1] and key.endswith(routing[1])):
         return Place("Celery", view.database.index, found[1], detail=found[2])
-    separator = b"\x06\x16"
+    separator = SEPARATOR
     if any(view.has(b"%b:%d" % (key, priority)) for priority in range(1, 10)):
         separator = b":"
     return Place("Celery", view.database.index, key, detail=separator)
