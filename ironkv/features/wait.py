@@ -102,6 +102,9 @@ class Waits(Feature):
         entry = max(client.batch.index if client.batch else 0, attached.written_index if attached else 0)
         now_ms = self.group.scheduler.monotonic_ms()
         wait = Wait(entry, local, replicas, aof, future, attached is not None, client, now_ms)
+        if replicas > len(driver.core.members.voters.ids) // 2:
+            driver.core.replicate_to_all()
+            self.group.wake()
         if client.in_exec or wait.is_over(driver):  # a transaction cannot wait, and gets the present numbers
             return wait.reply(driver)
         future.on_cancel = lambda: self._drop(wait)

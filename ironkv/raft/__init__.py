@@ -97,6 +97,7 @@ Vocabulary
     recovering      a node that started with an empty directory, and so may have forgotten promises
     learner         a member that receives the log, but counts toward no majority (thesis §4.2.1)
     joint           a configuration that has old and new voters, and needs a majority of each (§6)
+    spare           a follower that no majority needs, and that gets its entries with the heartbeats
     needs snapshot  a follower that needs entries which the leader has already compacted (§7)
 
     "§5.3" in a comment is a section of the paper (Ongaro & Ousterhout, In Search of an Understandable
@@ -110,6 +111,7 @@ Modules, in reading order
     log               the newest entries in memory, and how far they are written, committed and applied
     persistent_state  term and vote, and the messages that wait until these are durable
     progress          the leader's view of one follower
+    spares            which followers get each entry at once, and which only with the heartbeats
     delivery          when a leader steps down because its entries do not reach a majority
     reads             rounds, leases, ReadIndex
     stickiness        the time after a leader's message in which a node refuses to vote

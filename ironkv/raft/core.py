@@ -58,6 +58,8 @@ YIELD_TIMEOUTS: Final = 5
 """Election timeouts for which a leader that could not commit lets the other nodes try to win an election."""
 CALL_HEARTBEATS: Final = 2
 """Heartbeat intervals for which a node that has just started waits to hear from an existing leader."""
+EARLIEST: Final = 1.01
+"""Election timeouts after the leader's last message at which a follower stands at the earliest."""
 SILENT_HEARTBEATS: Final = 2
 """Heartbeat intervals without a message after which this node checks whether a peer is still alive."""
 
@@ -241,6 +243,16 @@ class RaftCore:
         transfer = self._lead.transfer if self._lead is not None else None
         return transfer.target if transfer is not None else None
 
+    @property
+    def next_round(self) -> int:
+        """Number of this leader's next round. Once `has_confirmed` it, this node is known to lead now."""
+        assert self._lead is not None
+        return self._lead.rounds.number + 1
+
+    def has_confirmed(self, number: int) -> bool:
+        """Return whether a majority has answered a round of the term that this node leads. True for 0."""
+        return not number or (self._lead is not None and self._lead.rounds.confirmed >= number)
+
     def has_valid_lease(self, now: float) -> bool:
         """Return whether the lease holds, so that a read at `commit` needs no ReadIndex round."""
         return self._lead is not None and self._lead.has_valid_lease(now)
@@ -272,6 +284,20 @@ class RaftCore:
         """Make the leader notify the followers without the usual delay once the next entry is committed."""
         if self._lead is not None:
             self._lead.awaited = self._log.last_index + 1
+
+    def set_idle(self, is_idle: bool) -> None:
+        """Set whether this node serves no clients. A leader may then let it lag by one heartbeat interval."""
+        self._follower.set_idle(is_idle)
+
+    def hurry(self) -> None:
+        """Let the spare followers get their entries now, because a commit is late (`Ready.hurry_at`)."""
+        if self._lead is not None:
+            self._lead.spares.use_all()
+
+    def replicate_to_all(self) -> None:
+        """Let no follower be spare for a while, because a client waits for more copies than a majority."""
+        if self._lead is not None:
+            self._lead.spares.suspend()
 
     def commit_notices(self, peer: str | None = None) -> list[Message]:
         """Return messages that announce `commit` to `peer`, or to all followers. Empty unless leading."""
@@ -463,7 +489,7 @@ class RaftCore:
             # Start an election early, but not before the promise to this leader has expired, because the
             # leader's lease depends on that promise. All followers notice the loss at the same time, so the
             # jitter keeps them from splitting the vote.
-            soonest = self._stickiness.heard + self._timeout * (1 + self._random.uniform(0.01, 0.15))
+            soonest = self._stickiness.heard + self._timeout * self._random.uniform(EARLIEST, 1.15)
             self._deadline = min(self._deadline, soonest)
             self._forwarded.fail()
 
@@ -553,8 +579,10 @@ class RaftCore:
 
     def ready(self, now: float) -> Ready | None:
         """Return the next work for the driver, or None. Call it after each event, and while `has_more`."""
+        hurry_at = inf
         if self._lead is not None:
             self._lead.flush(now)
+            hurry_at = self._lead.spares.hurry_at
             if self._lead.removed:
                 self._lead.hand_over_after_removal(now)
                 self._become_follower(self._hard.term, None, now)
@@ -573,7 +601,7 @@ class RaftCore:
                 self._log.trim(self._config.tail_bytes)
         if not (self._outbox or persist or committed or self._grants):
             return None
-        ready = Ready(tuple(self._outbox), persist, committed, tuple(self._grants))
+        ready = Ready(tuple(self._outbox), persist, committed, tuple(self._grants), hurry_at)
         self._outbox.clear()
         self._grants.clear()
         return ready
@@ -795,8 +823,25 @@ class RaftCore:
         )
         if granted and self._election.yields_to(message):
             self._election.withdraw()
+        if self._should_stand_for(message):
+            self._deadline = min(self._deadline, max(now, self._stickiness.heard + EARLIEST * self._timeout))
         term = message.term if granted else self._hard.term
         self._outbox.append(PreVoteReply(self._me, message.sender, term, granted, self._hard.recovering))
+
+    def _should_stand_for(self, message: PreVote) -> bool:
+        """Return whether another follower misses this node's leader, but has too short a log to replace it.
+
+        A spare follower (spares.py) usually has. If this node then waited for its own random timeout, a
+        failover would no longer take the shorter of the two timeouts. So it stands in the other's place, as
+        soon as its promise to the leader has expired. A message from the leader cancels that.
+        """
+        return (
+            self.role is FOLLOWER
+            and self.leader is not None
+            and message.term == self._hard.term + 1
+            and message.sender in self._members.voters.ids
+            and not self._log.up_to_date(message.last_index, message.last_term)
+        )
 
     def _on_pre_vote_reply(self, message: PreVoteReply, now: float) -> None:
         if not message.granted:

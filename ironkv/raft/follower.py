@@ -24,6 +24,7 @@ class Follower:
         "_members",
         "_outbox",
         "_recovery_end",
+        "is_idle",
     )
 
     def __init__(
@@ -42,6 +43,14 @@ class Follower:
 
         None until the leader has sent that index (`Append.recovery_complete`).
         """
+        self.is_idle = False
+        """Whether this node serves no clients (`AppendReply.is_idle`)."""
+
+    def set_idle(self, is_idle: bool) -> None:
+        """Set `is_idle`. If clients have come, tell the leader without waiting for its next message."""
+        if self.is_idle and not is_idle and self._acked:
+            self._ack_owed = True
+        self.is_idle = is_idle
 
     def begin(self) -> None:
         """Begin a new term. What was known about the previous leader's log is void."""
@@ -83,7 +92,8 @@ class Follower:
             return
         self._matched = max(self._matched, last)
         # Never commit beyond `matched`: later entries of this log may still be replaced (§5.3).
-        log.commit_to(max(log.commit, min(message.commit, self._matched)))
+        if message.commit > log.commit:
+            log.commit_to(max(log.commit, min(message.commit, self._matched)))
         if message.recovery_complete and self._hard.recovering and self._recovery_end is None:
             self._recovery_end = message.commit  # keep the first: later ones would delay recovery under load
         # Answer a heartbeat immediately, with what is durable so far. Answer entries once they are durable.
@@ -127,5 +137,7 @@ class Follower:
         if self._ack_owed or match > self._acked:
             self._ack_owed = False
             self._acked = match
-            reply = AppendReply(self._me, leader, hard.term, round_number, match, recovering=hard.recovering)
+            reply = AppendReply(
+                self._me, leader, hard.term, round_number, match, 0, 0, hard.recovering, self.is_idle
+            )
             self._outbox.append(reply)

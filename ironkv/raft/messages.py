@@ -131,6 +131,9 @@ class AppendReply(Value, frozen=True):
     agree with the leader's log, so that the leader can skip a whole conflicting term (end of §5.3).
 
     `recovering` says that the follower has started with an empty disk, and has not caught up yet.
+
+    `is_idle` says that the follower serves no clients. The leader may then delay its entries (spares.py), and
+    tells it of several commits at a time. Version 1.0.0rc2 neither sends nor reads this field.
     """
 
     sender: str
@@ -141,6 +144,7 @@ class AppendReply(Value, frozen=True):
     hint_index: int = 0
     hint_term: int = 0
     recovering: bool = False
+    is_idle: bool = False
 
 
 class TimeoutNow(Value, frozen=True):
@@ -233,6 +237,8 @@ class Ready(Value, frozen=True):
     committed: tuple[Entry, ...]
     """Committed entries in order, without gaps, each returned exactly once."""
     reads: tuple[ReadGrant, ...]
+    hurry_at: float
+    """Time in ms at which to call `RaftCore.hurry`, unless a later `Ready` changes it. It may be infinite."""
 
 
 class Role(IntEnum):

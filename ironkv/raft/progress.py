@@ -31,12 +31,15 @@ class Progress:
         "alive",
         "awaits_first_reply",
         "commit_sent",
+        "early_acks",
         "flight_bytes",
         "flow",
         "goal",
         "goal_set",
         "heard",
+        "is_idle",
         "is_rolled_back",
+        "is_spare",
         "lost",
         "match",
         "match_round",
@@ -66,6 +69,12 @@ class Progress:
         """Time in ms when its process was last known to run without a reply (`RaftCore.alive`)."""
         self.commit_sent = 0
         """Highest commit index sent to it."""
+        self.is_idle = False
+        """Whether it has reported that it serves no clients, so that nobody waits for what it applies."""
+        self.is_spare = False
+        """Whether it gets its entries only with the heartbeats (spares.py)."""
+        self.early_acks = 0
+        """Acknowledgements of entries that were not committed yet, since the spares were last chosen."""
         self.question = False
         """Whether a probe is due immediately, not with the next heartbeat."""
         self.recovering_since = 0

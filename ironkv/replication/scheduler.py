@@ -71,9 +71,9 @@ class Scheduler:
         """Run guarded work in the next iteration of the event loop."""
         self._loop.call_soon(self.guard, work)
 
-    def run_later(self, delay_ms: float, work: Callable[[], None]) -> None:
+    def run_later(self, delay_ms: float, work: Callable[[], None]) -> asyncio.TimerHandle:
         """Run guarded work on the event loop after `delay_ms`."""
-        self._loop.call_later(delay_ms / 1000.0, self.guard, work)
+        return self._loop.call_later(delay_ms / 1000.0, self.guard, work)
 
     def run_from_thread(self, work: Callable[..., None], *arguments: Any) -> None:
         """Run guarded work on the event loop soon. Safe to call from any thread."""

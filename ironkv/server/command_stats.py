@@ -38,7 +38,17 @@ from ironkv.state.commands.blocking import wait_ms
 from ironkv.state.commands.bulk import NAME
 from ironkv.state.commands.command_usage import CommandUsage
 from ironkv.state.commands.scripting.effects import EFFECTS, apply_effects
-from ironkv.state.commands.table import TABLE, WRITE, Args, Command, Handler, every, find, meant_by
+from ironkv.state.commands.table import (
+    SHORT_REQUEST,
+    TABLE,
+    WRITE,
+    Args,
+    Command,
+    Handler,
+    every,
+    find,
+    meant_by,
+)
 from ironkv.state.keyspace.keyspace import Database
 from ironkv.state.machine.items import Transaction
 from ironkv.system import clock
@@ -154,7 +164,8 @@ class CommandStats:
             if database.keyspace.for_others:
                 return handler(database, args, now_ms)
             keyspace = self._keyspace  # it is not applying while a write runs on a draft
-            if keyspace.applied_index != self._announced and keyspace.applying and not self._group.loading:
+            is_first = keyspace.applied_index != self._announced and keyspace.applying
+            if is_first and not (self._group.loading or _is_quick(command, args)):
                 self._announced = keyspace.applied_index
                 self._group.driver.announce_commit()
             timed_ns = self._timed_ns
@@ -278,6 +289,17 @@ class CommandStats:
                 self.note_slow(command, [name, *args[1:]], ns, client)
         for entry in entries.values():  # a list of several commands
             self.note_slow(*entry, None)
+
+
+def _is_quick(command: Command, args: Args) -> bool:
+    """Return whether a call of a heavy write is too short to block the leader (`Driver.announce_commit`).
+
+    Examples are the pop of a job, and HDEL of a few fields. In a transaction, each command is judged alone.
+    """
+    if command.name == "EXEC":
+        return True
+    takes_few = command.blocks or "fast" in command.flags
+    return takes_few and len(args) <= SHORT_REQUEST and not command.needs_dry_run(args)
 
 
 def _spelled(name: bytes, written: bytes) -> bytes:

@@ -18,6 +18,7 @@ from ironkv.replication.writes.barriers import Barriers
 from ironkv.server.admission import Admission
 from ironkv.server.backpressure import Backpressure
 from ironkv.server.clients import Clients
+from ironkv.server.idle_report import IdleReport
 from ironkv.server.live_settings import LiveSettings
 from ironkv.server.loading import LoadingGate
 from ironkv.server.loop import RequestLoop
@@ -78,6 +79,7 @@ class Server:
         self.writes = Writes(clients, self.admission, self.barriers, self.reads)
         self.loop = RequestLoop(clients, self.reads, self.writes, self.backpressure, wrapper_order)
         LoadingGate(clients, self.catch_up)
+        IdleReport(clients)
         group.events.flush.subscribe(self._flush)
         group.cron.every(1.0, self._sample)
         self.live_settings.apply_and_watch(

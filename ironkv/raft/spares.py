@@ -1,0 +1,179 @@
+"""Spare followers: a leader sends each entry at once only to the followers that a majority needs.
+
+Most of the cost of a commit does not depend on its size: a node wakes up, writes to its disk, and replies. In
+a cluster of three, the leader and one follower are a majority. So the other follower, the *spare*, gets its
+entries together with the next heartbeat, and stores them all with one fsync. Only a follower that has
+reported that it serves no clients can be a spare.
+
+The price is that a commit no longer takes the two fastest of three disks. That costs nothing while the times
+are steady, and much if one fsync in fifty is slow. So the leader measures it (`CommitTimes`):
+
+    phase      who gets each entry    how the phase ends
+    baseline   all followers          after `BASELINE_COMMITS`. Their times set the limit for a *late* commit
+    trial      only a majority        when more than 1 % of the commits are late, or after `TRIAL_MS`
+
+As soon as one commit is late, all followers get their entries until the next heartbeat. So a follower that
+stalls delays one commit by about the limit, and the spare then takes its place.
+
+Raft allows any message to be delayed, so no safety guarantee depends on these rules.
+"""
+
+from collections import deque
+from collections.abc import Mapping
+from math import inf
+from typing import Final
+
+from ironkv.raft.progress import REPLICATE, Progress
+from ironkv.raft.voters import Voters
+
+BASELINE_COMMITS: Final = 200
+"""Commits that a baseline measures at least. The limit comes from twice as many, once they are known."""
+BASELINE_GROWTH_MAX: Final = 32
+"""Factor by which failed trials may lengthen the baseline. Each such trial costs a few late commits."""
+TRIAL_MS: Final = 30_000.0
+"""Time in ms after which a trial ends anyway, because the load may have changed since the baseline."""
+LIMIT_PERCENTILE: Final = 98
+LIMIT_FACTOR: Final = 1.2
+"""A commit is late if it takes this many times as long as that percentile of the baseline.
+
+The aim is to keep the 99th percentile, but a few hundred commits show only the 98th reliably.
+"""
+COMMITS_PER_LATE: Final = 100
+"""Commits of which one may be late in the long run."""
+LATE_BURST: Final = 4
+"""Late commits in a row that a trial survives."""
+WITHHELD_BYTES: Final = 64 << 10
+"""Bytes of entries between two heartbeats from which nobody is spare. A spare must catch up quickly."""
+
+
+class CommitTimes:
+    """Compares the times of commits with and without spares, and decides whether there may be any."""
+
+    __slots__ = ("_baseline", "_commits", "_credit", "_trial_until", "_wanted", "limit_ms")
+
+    def __init__(self) -> None:
+        self.limit_ms = inf
+        """Time in ms above which a commit is late. It is infinite except in a trial."""
+        self._baseline: deque[float] = deque(maxlen=2 * BASELINE_COMMITS)
+        self._wanted = BASELINE_COMMITS
+        """Length of the baseline, in commits."""
+        self._commits = 0
+        """Number of commits in this phase."""
+        self._credit = 0
+        self._trial_until = 0.0
+
+    def record(self, took_ms: float, now: float) -> None:
+        """Record the time from sending an entry to its commit. This may begin the next phase."""
+        self._commits += 1
+        if self.limit_ms == inf:
+            self._baseline.append(took_ms)
+            if self._commits >= self._wanted:
+                self._begin_trial(now)
+        elif took_ms > self.limit_ms:
+            self._credit -= COMMITS_PER_LATE
+            if self._credit < 0:
+                self.end_trial()
+        elif now >= self._trial_until:
+            self._wanted = BASELINE_COMMITS
+            self._begin_baseline()
+        elif self._credit < LATE_BURST * COMMITS_PER_LATE:
+            self._credit += 1
+
+    def _begin_trial(self, now: float) -> None:
+        times = sorted(self._baseline)
+        self.limit_ms = LIMIT_FACTOR * times[len(times) * LIMIT_PERCENTILE // 100]
+        self._commits = 0
+        self._credit = LATE_BURST * COMMITS_PER_LATE
+        self._trial_until = now + TRIAL_MS
+
+    def end_trial(self) -> None:
+        """End a trial that has failed, if one is running. The sooner it has, the later the next begins."""
+        if self.limit_ms == inf:
+            return
+        if self._commits < LATE_BURST * COMMITS_PER_LATE:
+            self._wanted = min(2 * self._wanted, BASELINE_GROWTH_MAX * BASELINE_COMMITS)
+        else:
+            self._wanted = max(self._wanted // 2, BASELINE_COMMITS)
+        self._begin_baseline()
+
+    def _begin_baseline(self) -> None:
+        self.limit_ms = inf
+        self._commits = 0
+
+
+class Spares:
+    """One leader's choice of its spare followers. Only this class sets `Progress.is_spare`."""
+
+    __slots__ = ("_followers", "_has_any", "_sent_at", "_times", "hurry_at", "logged_bytes", "timed_index")
+
+    def __init__(self, followers: Mapping[str, Progress]) -> None:
+        self._followers = followers
+        self._times = CommitTimes()
+        self._has_any = False
+        self.logged_bytes = 0
+        """Bytes of the entries since the last choice."""
+        self.timed_index = 0
+        """Entry whose commit is being timed; 0 if none is."""
+        self._sent_at = 0.0
+        self.hurry_at = inf
+        """Time in ms at which that commit is late, so that `use_all` is due; infinite without a spare."""
+
+    def note_entry(self, size: int) -> None:
+        """Count a new entry of `size` bytes."""
+        self.logged_bytes += size
+        if self._has_any and self.logged_bytes > WITHHELD_BYTES:
+            self.use_all()
+
+    def start_timing(self, index: int, now: float) -> None:
+        """Begin to time the commit of the entry `index`, which is being sent."""
+        self.timed_index = index
+        self._sent_at = now
+        if self._has_any:
+            self.hurry_at = now + self._times.limit_ms
+
+    def end_timing(self, now: float) -> None:
+        """Record that the entry `timed_index` is committed."""
+        self.timed_index = 0
+        self.hurry_at = inf
+        self._times.record(now - self._sent_at, now)
+        if self._has_any and self._times.limit_ms == inf:
+            self.use_all()
+
+    def choose(self, voters: Voters, last_index: int) -> None:
+        """Choose the spares until the next heartbeat. The former ones must have been sent their entries."""
+        followers = self._followers
+        is_possible = self._times.limit_ms < inf and self.logged_bytes <= WITHHELD_BYTES
+        self.logged_bytes = 0
+        if not is_possible or not all(_keeps_up(each, last_index) for each in followers.values()):
+            self.use_all()
+            return
+        needed = sorted(voters.others, key=lambda peer: _rank(followers[peer]))[: len(voters.ids) // 2]
+        self._has_any = False
+        for peer, progress in followers.items():
+            progress.is_spare = progress.is_idle and peer not in needed
+            progress.early_acks = 0
+            self._has_any |= progress.is_spare
+        if self.timed_index and self._has_any:  # the entries after it need a deadline, too
+            self.hurry_at = self._sent_at + self._times.limit_ms
+
+    def use_all(self) -> None:
+        """Let all followers get each entry at once, until the next heartbeat."""
+        self._has_any = False
+        self.hurry_at = inf
+        for progress in self._followers.values():
+            progress.is_spare = False
+
+    def suspend(self) -> None:
+        """Like `use_all`, but for a whole baseline, because clients wait for more than a majority."""
+        self._times.end_trial()
+        self.use_all()
+
+
+def _keeps_up(progress: Progress, last_index: int) -> bool:
+    """Return whether a follower is connected and intact, and has been sent the whole log."""
+    return progress.flow is REPLICATE and progress.next > last_index and not progress.recovering_since
+
+
+def _rank(progress: Progress) -> tuple[bool, int, int]:
+    """Return a sort key that puts the followers with clients first, and then the fast ones."""
+    return progress.is_idle, -progress.match, -progress.early_acks
