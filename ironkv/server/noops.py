@@ -102,8 +102,8 @@ class Noops:
     def wait_for_round(self, client: Client, requests: list[Args], answers: list[Reply]) -> None:
         """Suspend a client for a ReadIndex round, and then send `answers`, the replies to its `requests`.
 
-        The requests must not be in the client's queue. They run again if `answers` is empty, or if the round
-        does not confirm that this node has led in the present term.
+        The requests must not be in the client's queue. They run again if the round does not confirm that
+        this node has led in the present term.
         """
         group = self._group
         term = group.driver.core.hard.term
@@ -132,7 +132,7 @@ class Noops:
             # If the round has succeeded, it has asked the next leader, and says nothing about `answers`.
             _put_back(client, requests)
             client.resume()
-        elif not (is_current and answers):
+        elif not is_current:
             _put_back(client, requests)
             self._reads.end_round(client, len(requests) + behind, since_s, is_current)
         else:

@@ -135,10 +135,8 @@ class Blocking(Feature, Observer):
             return True
         waiter = Waiter(self, client, command, args)
         finds_nothing = self._finds_nothing(waiter)
-        noops = self.server.writes.noops
-        if finds_nothing and not noops.is_confirmed(client):  # a newer leader may have filled the keys
-            noops.wait_for_round(client, [args], [])
-            return True
+        if finds_nothing and not self.server.writes.noops.is_confirmed(client):
+            waiter.unconfirmed_round = self.group.driver.core.next_round
         client.written_name = args[0]
         args[0] = command.wire_name
         self._block(waiter, max_ms, try_it=not finds_nothing)
