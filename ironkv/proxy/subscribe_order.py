@@ -9,7 +9,8 @@ import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from itertools import chain, islice
-from typing import Final, NamedTuple
+from math import inf
+from typing import Any, Final, NamedTuple
 
 from ironkv.proxy.cluster.known_shards import KnownShards
 from ironkv.proxy.requests import plan_group
@@ -31,8 +32,10 @@ class _PendingSubscribe(NamedTuple):
 class SubscribeOrder:
     """Subscriptions that are not in effect yet, and the requests that wait for them."""
 
-    def __init__(self, shards: KnownShards, now: Callable[[], float], wake: Callable[[], None]) -> None:
-        """`now` returns `ProxyCore.now`. `wake` is called when waiting requests may be able to continue."""
+    def __init__(
+        self, shards: KnownShards, now: Callable[[], float], wake: Callable[[list[Any]], None]
+    ) -> None:
+        """`now` returns `ProxyCore.now`. `wake` is called with the clients whose requests may continue."""
         self._shards = shards
         self._now = now
         self._wake = wake
@@ -65,8 +68,9 @@ class SubscribeOrder:
             self.channels[channel] -= 1
             if not self.channels[channel]:
                 del self.channels[channel]
-        if self._held:
-            self._wake()
+        oldest = next((each.number for each in self.pending.values()), inf)
+        if released := [each for each, (_, last) in self._held.items() if last < oldest]:
+            self._wake(released)  # each tick wakes the others, in case their time is up
 
     def forget(self, client: object) -> None:
         """Remove a client that has been closed."""
