@@ -33,11 +33,16 @@ class Histogram:
         self.total += value * times
 
     def copy(self) -> Histogram:
-        return self.since(Histogram())
+        copy = Histogram()
+        copy.counts.update(self.counts)  # in one step, because another thread may be counting
+        copy.total = self.total
+        return copy
 
     def since(self, earlier: Histogram) -> Histogram:
         """Return the values that were added after `earlier` was copied from this histogram."""
         added = Histogram()
+        if self.counts == earlier.counts:  # as on an idle node
+            return added
         for bucket, count in list(self.counts.items()):  # another thread may be counting
             if (more := count - earlier.counts.get(bucket, 0)) > 0:
                 added.counts[bucket] = more

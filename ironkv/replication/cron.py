@@ -6,6 +6,8 @@ would take no part in Raft. Each job is contained work (`replication.scheduler`)
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from ironkv.system import clock
@@ -15,6 +17,15 @@ if TYPE_CHECKING:
 
 LATE_S: Final = 0.02
 """Delay of the timer in seconds above which arrived messages are read first."""
+
+
+@dataclass(slots=True)
+class _JobGroup:
+    """Jobs that always run in the same turn, so that one comparison tells whether any of them is due."""
+
+    interval_s: float
+    jobs: list[Callable[[], None]]
+    due_s: float = -inf
 
 
 class Cron:
@@ -44,8 +55,7 @@ class Cron:
         self._due_s = 0.0
         self._wait_ms = 50.0
         """Milliseconds from this turn to the next one."""
-        self._jobs: list[tuple[float, Callable[[], None]]] = []
-        self._jobs_due_s: list[float] = []
+        self._groups: list[_JobGroup] = []
 
     def every(self, interval_s: float, job: Callable[[], None]) -> None:
         """Run `job` at intervals of at least `interval_s` seconds.
@@ -53,8 +63,11 @@ class Cron:
         With 0, the job runs in each turn, which is every 100 ms or more often. An exception in a job is
         reported, but does not stop the node, and the job runs again when it is next due.
         """
-        self._jobs.append((interval_s, job))
-        self._jobs_due_s.append(0.0)
+        for group in self._groups:
+            if (group.interval_s, group.due_s) == (interval_s, -inf):  # it has not run yet
+                group.jobs.append(job)
+                return
+        self._groups.append(_JobGroup(interval_s, [job]))
 
     def start(self) -> None:
         self.now_s = clock.boot_s()
@@ -86,10 +99,11 @@ class Cron:
         self.now_s = now_s
         self.delay_s = delay_s
         self._wait_ms = self._run_raft_timer(1000 * pause_s)
-        due_s = self._jobs_due_s
-        for number, (interval_s, job) in enumerate(self._jobs):
-            if now_s >= due_s[number]:
-                due_s[number] = now_s + interval_s
+        for group in self._groups:
+            if now_s < group.due_s:
+                continue
+            group.due_s = now_s + group.interval_s
+            for job in group.jobs:
                 try:
                     job()
                 except Exception as error:

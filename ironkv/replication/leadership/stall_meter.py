@@ -4,7 +4,7 @@ A process can stand still although it has work to do. For example, a hypervisor 
 machine, its pages are swapped out, or it gets SIGSTOP. Each pause may be too short to cause an election, but
 if the node leads, every write waits for it. Such a leader should hand over (`automatic_transfer`).
 
-The meter sets a timer and adds up how late it fires. That alone cannot tell a stalled node from a busy one,
+The meter adds up how late a timer fires. That alone cannot tell a stalled node from a busy one,
 so the meter subtracts the time in which the process was running or waiting for a CPU. These examples show how
 one second is spent:
 
@@ -18,6 +18,10 @@ Waiting for a CPU must not count. A leader has more work than its followers, so 
 quota, only the leader exhausts it and has to wait. Handing over would not help, because the next leader would
 wait just as long.
 
+A healthy node must not wake up only to measure this, so the meter normally looks at the timer of the cron.
+That timer misses much of a short pause, and its interval depends on the node's role. So after a second with
+any stall, the meter uses a timer of its own, which is the same on all nodes.
+
 Only Linux reports the waiting time. On other systems, no node ever counts as stalled.
 """
 
@@ -27,10 +31,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from ironkv.system import clock
 
 if TYPE_CHECKING:
+    from ironkv.replication.cron import Cron
     from ironkv.replication.scheduler import Scheduler
 
 PROBE_S: Final = 0.04
-"""Interval of the timer. The cron's timer will not do, because its interval depends on the node's role."""
+"""Interval of the meter's own timer."""
+SUSPICIOUS_S: Final = 0.05
+"""Stalled seconds in a sample from which that timer runs, for as long as the results cover the sample."""
 SAMPLE_S: Final = 1.0
 """Minimum seconds between two readings of the threads' times."""
 SAMPLES: Final = 3
@@ -57,20 +64,23 @@ class _StallSample(NamedTuple):
 class StallMeter:
     """Share of the last few seconds in which this process stood still."""
 
-    def __init__(self, scheduler: Scheduler) -> None:
+    def __init__(self, scheduler: Scheduler, cron: Cron) -> None:
         self._scheduler = scheduler
+        self._cron = cron
         self._samples: deque[_StallSample] = deque(maxlen=SAMPLES)
         self._sampled_s = 0.0
         self._threads: dict[int, clock.ThreadTime] = {}
         """Times of the threads at `_sampled_s`."""
-        self._due_s = 0.0
+        self._due_s: float | None = None
+        """Monotonic time for which the meter's own timer is set, or None."""
         self._late_s = 0.0
         """Sum of the timer's delays since `_sampled_s`."""
+        self._is_suspicious = False
 
     def start(self) -> None:
         self._sampled_s = clock.boot_s()
         self._threads = clock.thread_times()
-        self._set_timer(self._sampled_s)
+        self._cron.every(0.0, self._on_turn)
 
     @property
     def share(self) -> float:
@@ -93,12 +103,23 @@ class StallMeter:
         self._due_s = now_s + PROBE_S
         self._scheduler.call_later(PROBE_S, self._on_timer)
 
+    def _on_turn(self) -> None:
+        if self._due_s is None:
+            self._add_delay(self._cron.delay_s, self._cron.now_s)
+
     def _on_timer(self) -> None:
+        assert self._due_s is not None
         now_s = clock.boot_s()
-        self._late_s += max(now_s - self._due_s, 0.0)
-        self._set_timer(now_s)
+        delay_s = max(now_s - self._due_s, 0.0)
+        self._due_s = None
+        self._add_delay(delay_s, now_s)
+
+    def _add_delay(self, delay_s: float, now_s: float) -> None:
+        self._late_s += delay_s
         if now_s - self._sampled_s >= SAMPLE_S:
             self._take_sample(now_s)
+        if self._is_suspicious:
+            self._set_timer(now_s)
 
     def _take_sample(self, now_s: float) -> None:
         before = self._threads
@@ -116,3 +137,4 @@ class StallMeter:
             self._samples.clear()
         self._sampled_s = now_s
         self._late_s = 0.0
+        self._is_suspicious = any(each.stalled_s >= SUSPICIOUS_S for each in self._samples)

@@ -163,4 +163,6 @@ class AddressBook:
     @property
     def is_removed(self) -> bool:
         """Whether this node is not a member: it was removed, or does not know yet that it was added."""
-        return self._me not in self.rules.everybody | self.applied.everybody
+        return not (
+            self._me in self.rules.voters or self._me in self.rules.everybody | self.applied.everybody
+        )

@@ -376,6 +376,7 @@ def test_a_flush_is_recorded_on_a_replica_that_never_used_the_database() -> None
     first.entry(3, "DEL feed")
     second = StateMachine()
     second.keyspace.adopt(slot_codec.reread(first.keyspace), Cause.SNAPSHOT)
+    second.keyspace.used().remove(second.keyspace.database(3))
     second.keyspace.databases[3] = None
     second.applied = first.machine.applied
     second.run(second.applied + 1, NOW_MS, [[b"FLUSHALL"]])
