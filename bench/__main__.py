@@ -10,6 +10,7 @@ from pathlib import Path
 
 from bench import (
     busy,
+    celery_jobs,
     client_counts,
     commands,
     connections,
@@ -32,6 +33,7 @@ from bench import (
     regression,
     restart,
     search,
+    spare_followers,
     summary,
     ways,
     workloads,
@@ -44,9 +46,9 @@ lazy from bench.faults import trials  # imports redis-py, which only the tests i
 SECTIONS = (
     "regression", "headline", "reads", "workloads", "ways", "durable", "jobs", "rates", "proxy", "memory",
     "pauses", "commands", "sizes", "cost", "failover", "join", "replay", "connections", "json", "documents",
-    "search", "limits", "busy", "queues", "faults",
+    "search", "limits", "busy", "queues", "faults", "celery", "jitter",
 )  # fmt: skip
-NOT_IN_ALL = frozenset({"jobs", "faults"})
+NOT_IN_ALL = frozenset({"jobs", "celery", "faults"})
 """Sections that need the packages of the tests, and so are not a part of `all`."""
 
 
@@ -122,6 +124,10 @@ def _measure(
             report.durable = durable.measure(parent, report.rounds, 2_000 if quick else 20_000, log)
         case "jobs":
             report.jobs = job_queues.measure(parent, report.rounds, 10 if quick else 100, log)
+        case "celery":
+            report.celery = celery_jobs.measure(parent, 2 * report.rounds, 100 if quick else 300, log)
+        case "jitter":
+            report.jitter = spare_followers.measure(parent, 300 if quick else 2_000, is_wanted, log)
         case "rates":
             report.rates = job_rates.measure(parent, report.rounds, 1.0 if quick else 5.0, log)
         case "proxy":
@@ -184,7 +190,7 @@ def _parser() -> argparse.ArgumentParser:
         nargs="*",
         default=["all"],
         metavar="SECTION",
-        help=f"{', '.join(SECTIONS)}, all. all omits jobs and faults, and faults needs root. "
+        help=f"{', '.join(SECTIONS)}, all. all omits jobs, celery and faults, and faults needs root. "
         "docs updates the figures in the documentation: "
         "all but those of faults, or those of the sections that are named with it",
     )

@@ -30,8 +30,15 @@ CLIENTS: Final = 50
 SET: Final = f"SET, {CLIENTS} clients"
 DURABLE_SET: Final = "SET, if Redis has two replicas and `WAITAOF`"
 GET: Final = f"GET, {CLIENTS} clients"
+DIRECT_GET: Final = f"GET, {CLIENTS} clients at the leader, without the proxy"
 BULLMQ: Final = "BullMQ, 40 jobs at a time"
-UNITS: Final = {SET: "requests/s", DURABLE_SET: "requests/s", GET: "requests/s", BULLMQ: "jobs/s"}
+UNITS: Final = {
+    SET: "requests/s",
+    DURABLE_SET: "requests/s",
+    GET: "requests/s",
+    DIRECT_GET: "requests/s",
+    BULLMQ: "jobs/s",
+}
 REQUESTS_PER_JOB: Final = 20
 """Ratio of the number of requests in a round to the number of jobs, so that both take similar times."""
 NODE_MODULES: Final = ROOT / "tests/clients/node/node_modules"
@@ -63,19 +70,22 @@ def bullmq_rate(port: int, jobs: int) -> float:
 def measure(parent: Path, rounds: int, requests: int, log: Callable[[str], None]) -> dict[str, Rates]:
     """Run each load against both servers in turns, and return the throughputs by the name of the load."""
     loads: dict[str, Load] = {SET: partial(_redis_benchmark, "SET"), GET: partial(_redis_benchmark, "GET")}
+    loads[DIRECT_GET] = loads[GET]
     if has_bullmq(log):
         loads[BULLMQ] = lambda port, count: bullmq_rate(port, count // REQUESTS_PER_JOB)
     found = {name: Rates() for name in loads}
     with Cluster(3, parent=parent) as cluster, redis(parent, *FSYNC_ALWAYS) as other:
-        preload(cluster.wait_for_leader().port)
+        leader_port = cluster.wait_for_leader().port
+        preload(leader_port)
         preload(other.port())
         proxy_port = urlsplit(cluster.url).port or 0
         for name, load in loads.items():
             rates = found[name]
-            for port in (proxy_port, other.port()):
+            own_port = leader_port if name == DIRECT_GET else proxy_port
+            for port in (own_port, other.port()):
                 load(port, requests // 10)  # to warm up
             for _ in range(rounds):
-                rates.ironkv.append(load(proxy_port, requests))
+                rates.ironkv.append(load(own_port, requests))
                 rates.redis.append(load(other.port(), requests))
             log(f"{name}: {median(rates.ironkv):,.0f} {UNITS[name]}, Redis {median(rates.redis):,.0f}")
     try:

@@ -10,6 +10,7 @@ from statistics import median
 
 from bench import (
     busy,
+    celery_jobs,
     client_counts,
     commands,
     cost,
@@ -25,6 +26,7 @@ from bench import (
     proxy_connections,
     read_modes,
     regression,
+    spare_followers,
     throughput,
     ways,
     workloads,
@@ -63,6 +65,8 @@ class Report:
     ways: ways.Results = field(default_factory=dict)
     durable: dict[int, durable.Rates] = field(default_factory=dict)
     jobs: dict[str, job_queues.JobCosts] = field(default_factory=dict)
+    celery: celery_jobs.CeleryFigures | None = None
+    jitter: dict[str, spare_followers.JitterResult] = field(default_factory=dict)
     rates: job_rates.Curves = field(default_factory=dict)
     proxy: proxy_connections.ConnectionCosts | None = None
     memory: dict[str, data_sets.Sizes] = field(default_factory=dict)
@@ -91,6 +95,9 @@ class Report:
         if self.pauses is not None:
             found += pauses.goals(self.pauses)
         found += cost.goals(self.cost) + read_modes.goals(self.reads)
+        if self.celery is not None:
+            found += celery_jobs.goals(self.celery)
+        found += spare_followers.goals(self.jitter)
         if self.failover is not None:
             found.append((KILLED, median(self.failover.killed)))
             found.append((KILLED_WORST, max(self.failover.killed)))
@@ -139,6 +146,8 @@ class Report:
             *ways.answers(self.ways),
             durable.answers(self.durable),
             job_queues.answers(self.jobs, _median),
+            *([celery_jobs.answers(self.celery, _median, with_previous=True)] if self.celery else ()),
+            spare_followers.answers(self.jitter),
             job_rates.answers(self.rates, _median),
             *(proxy_connections.answers(self.proxy, _median) if self.proxy else ()),
             json_documents.answers(self.documents),
@@ -207,6 +216,8 @@ class Report:
             },
             "durable": {clients: asdict(rates) for clients, rates in self.durable.items()},
             "jobs": {name: asdict(costs) for name, costs in self.jobs.items()},
+            "celery": asdict(self.celery) if self.celery else None,
+            "jitter": {name: [each._asdict() for each in both] for name, both in self.jitter.items()},
             "rates": {kind: [*map(asdict, steps)] for kind, steps in self.rates.items()},
             "proxy": asdict(self.proxy) if self.proxy else None,
             "memory_bytes": {name: sizes._asdict() for name, sizes in self.memory.items()},
@@ -256,7 +267,7 @@ def table(heads: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
 
 
 def _median(values: Iterable[float], digits: int) -> str:
-    return f"{median(values):,.{digits}f}"
+    return f"{round(median(values), digits):,.{max(digits, 0)}f}"
 
 
 def _growth_table(growth: Sequence[Growth]) -> list[str]:

@@ -11,6 +11,7 @@ from statistics import fmean, median
 from typing import Final
 
 from bench import (
+    celery_jobs,
     data_sets,
     failover,
     headline,
@@ -21,6 +22,7 @@ from bench import (
     plot,
     proxy_connections,
     read_modes,
+    spare_followers,
     ways,
 )
 from bench.machine import ROOT
@@ -33,6 +35,8 @@ SECTIONS: Final = (
     "ways",
     "durable",
     "jobs",
+    "celery",
+    "jitter",
     "rates",
     "proxy",
     "memory",
@@ -130,6 +134,10 @@ def blocks(report: Report) -> dict[str, str]:
         texts["durable"] = f"{_durable(report)}\n\n{with_ranges}"
     if report.jobs:
         texts["jobs"] = f"{_table(*job_queues.answers(report.jobs, _range))}\n\n{with_ranges}"
+    if report.celery is not None:
+        texts |= _celery(report.celery, once)
+    if report.jitter:
+        texts["jitter"] = f"{_table(*spare_followers.answers(report.jitter))}\n\n{without_redis}"
     if report.rates:
         texts["rates"] = f"{_table(*job_rates.answers(report.rates, _range))}\n\n{with_ranges}"
         texts["capacity"] = _capacity(report)
@@ -188,6 +196,25 @@ def _cost(report: Report) -> str:
     )
 
 
+def _celery(found: celery_jobs.CeleryFigures, conditions: str) -> dict[str, str]:
+    """Return the table of real Celery, and the README's sentence on one worker. Both need RabbitMQ."""
+    if not found.rabbitmq_version:
+        return {}
+    rates = found.rounds[celery_jobs.ONE_RATE]
+    own, rabbit, redis = (
+        _range([median(rates[name])], -1)
+        for name in (celery_jobs.IRONKV, celery_jobs.RABBITMQ, celery_jobs.REDIS)
+    )
+    table = _table(*celery_jobs.answers(found, _range, with_previous=False))
+    rounds = len(rates[celery_jobs.IRONKV])
+    return {
+        "celery": f"{table}\n\n{conditions} RabbitMQ had version {found.rabbitmq_version}. "
+        f"Each range covers {rounds} rounds.",
+        "worker": f"A single real Celery worker with two processes got {own} jobs a second, where it got "
+        f"{rabbit} from three RabbitMQ nodes, and {redis} from one Redis.",
+    }
+
+
 def _capacity(report: Report) -> str:
     """Return the README's sentences on the highest rates that were sustained."""
     kinds = (job_rates.WITHOUT_RESULTS, job_rates.WITH_RESULTS)
@@ -200,7 +227,8 @@ def _capacity(report: Report) -> str:
     worst = max(median(step.ironkv.p99_ms) for step in steps)
     return (
         f"**Three nodes and a proxy on {report.machine.cores} shared cores sustained {rates[0]} Celery jobs "
-        f"a second, or {rates[1]} with results.**\nThe leader used {own} % of a core, and all four "
+        f"a second, or {rates[1]} with results**, in a replay of {job_rates.PROCESSES} workers.\n"
+        f"The leader used {own} % of a core, and all four "
         f"processes together {total} %, where Redis used {other} %. "
         f"A `delay()` took {typical} ms, and 99 % took at most {worst:.0f} ms."
     )
