@@ -50,8 +50,8 @@ GOALS: Final = [
     (PACED_CPU, RABBITMQ, Goal("Celery: CPU time for a job, to RabbitMQ", 0.5)),
 ]
 """Goals for the ratio of IronKV's figure to that of another broker."""
-SETTLE_S: Final = 5.0
-"""Seconds after the start of the brokers, in which they still load modules and connect."""
+SETTLE_S: Final = 10.0
+"""Seconds after the start of the brokers, in which they still load modules and move to huge pages."""
 TIMEOUT_S: Final = 300
 
 

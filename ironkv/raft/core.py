@@ -401,7 +401,9 @@ class RaftCore:
         was_durable = self._hard.durable
         self._hard.end_write(self._outbox)
         if self._lead is not None:
-            if self._log.durable > self._log.commit:
+            # This node's disk is usually the first, and a follower's acknowledgement completes the majority.
+            may_commit = self._lead.highest_ack > self._log.commit or self._members.voters.alone
+            if may_commit and self._log.durable > self._log.commit:
                 self._lead.advance_commit(now)
         elif self.leader is None and self._hard.durable and not was_durable:
             # The requests for votes, or this node's vote, leave only now (election.py).
@@ -577,6 +579,11 @@ class RaftCore:
         """Whether `ready` has more work. One `Ready` holds only a limited size of committed entries."""
         return self._log.applying_index < self._log.commit or bool(self._outbox or self._grants)
 
+    @property
+    def must_write(self) -> bool:
+        """Whether there is something that no journal write has been asked for yet."""
+        return not (self._hard.written and self._log.written == self._log.last_index)
+
     def ready(self, now: float) -> Ready | None:
         """Return the next work for the driver, or None. Call it after each event, and while `has_more`."""
         hurry_at = inf
@@ -591,7 +598,7 @@ class RaftCore:
         log = self._log
         persist = None
         committed: tuple[Entry, ...] = ()
-        if self._writing is None and not (self._hard.written and log.written == log.last_index):
+        if self._writing is None and self.must_write:
             persist = self._begin_write(now)
         if log.applying_index < log.commit:
             committed = log.next_committed(self._config.apply_bytes)

@@ -316,6 +316,8 @@ class Log:
         """Return entries low..high: at most `max_bytes`, but at least one entry."""
         candidates = self._tail
         first = self._tail_first
+        if first <= low == high:  # mostly
+            return candidates[low - first : low - first + 1]
         if low < first:
             # Clipped again below, because the journal may count bytes differently.
             high = min(high, first - 1)

@@ -15,7 +15,7 @@ import mmap
 import os
 import platform
 import sys
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from struct import Struct
 from typing import Final
@@ -88,7 +88,8 @@ class AsyncWriter:
             self._request, 0,
             0, 0, 0, _PWRITE, 0, self._fd, self._address, size, at, 0, _SIGNAL, self.eventfd,
         )  # fmt: skip
-        self._check(self._call(*self._submitting))
+        if self._call(*self._submitting) < 0:
+            self._check(-1)
 
     def has_ended(self, *, wait: bool) -> bool:
         """Return whether the write has completed. With `wait`, give it up to `WAIT_MS`."""
@@ -109,8 +110,10 @@ class AsyncWriter:
 
     def clear(self) -> None:
         """Make the eventfd unreadable. The kernel may signal it a moment after a write has completed."""
-        with suppress(BlockingIOError):
+        try:  # noqa: SIM105  (`suppress` costs three calls for each write)
             os.eventfd_read(self.eventfd)
+        except BlockingIOError:
+            pass
 
     def close(self) -> None:
         """Release the file. No write may be in progress."""

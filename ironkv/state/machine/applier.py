@@ -16,7 +16,7 @@ replicas, so that exiting would stop the cluster. The state machine has the repl
 
 import logging
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from ironkv.errors import LOCAL_FAILURES, CommandError, FatalError, FatalInternalError
 from ironkv.hooks.registry import provided
@@ -85,7 +85,7 @@ class Applier:
         recorder = self._recorder
         database = keyspace.database(0)
         append = self.replies.append
-        untyped = cast("list[Any]", items)  # a decoded entry may hold anything
+        untyped: Any = items  # a decoded entry may hold anything
         for table, restrict in _GUARDS:
             if (contents := table.of(keyspace)) is not None:
                 find_handler = restrict(contents, find_handler, untyped)
