@@ -9,6 +9,7 @@ import pytest
 
 import bench.__main__
 from bench import (
+    celery_jobs,
     commands,
     data_sets,
     durable,
@@ -22,6 +23,7 @@ from bench import (
     read_modes,
     restart,
     search,
+    spare_followers,
     summary,
     ways,
     workloads,
@@ -103,6 +105,11 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     carried = job_rates.Carried([100, 100], [50, 60], [120, 130], [4, 4], [20, 20])
     steps = [job_rates.RateStep(offered, carried, carried) for offered in (50, 100, 200)]
     report.rates = {job_rates.WITHOUT_RESULTS: steps, job_rates.WITH_RESULTS: steps[:1]}
+    brokers = celery_jobs.IRONKV, celery_jobs.PREVIOUS, celery_jobs.RABBITMQ, celery_jobs.REDIS
+    values = {name: [100.0 * (number + 1)] * 2 for number, name in enumerate(brokers)}
+    report.celery = celery_jobs.CeleryFigures(dict.fromkeys(celery_jobs.DIGITS, values), "4.2.5")
+    times = spare_followers.WriteTimes(4, 5.5, 9, 90), spare_followers.WriteTimes(4, 5, 8, 0)
+    report.jitter = {"steady": spare_followers.JitterResult(*times)}
     rounds = {proxy_connections.PLAIN: [proxy_connections.Sample(0.5, 0.6, 1.5)]}
     report.proxy = proxy_connections.ConnectionCosts(2_000, rounds, rounds)
     report.failover = failover.Pauses([0.3, 0.4, 0.9], [0.01], [0.01])
@@ -125,7 +132,11 @@ def test_figures_replace_only_their_blocks(tmp_path: Path, monkeypatch: pytest.M
     assert labels[2:] == [*summary.readme_rows(report)]
     assert "| primary cut off | Redis | 800 to 1,500 | 0 to 1 | 4 | 0.1 to 0.2 s |" in pages[2]
     assert "| RQ, one worker | 12.0 to 13.0 ms | 2.60 ms | 16.0 |" in pages[1]
-    assert "sustained 100 Celery jobs a second, or 50 with results.**" in pages[0]
+    assert "sustained 100 Celery jobs a second, or 50 with results**, in a replay of 16 workers." in pages[0]
+    assert "got 100 jobs a second, where it got 300 from three RabbitMQ nodes" in pages[0]
+    assert "| jobs/s with one worker | 100 | 300 | 400 |" in pages[1]
+    assert "| steady | 4.0 / 5.5 / 9 ms | 4.0 / 5.0 / 8 ms | 1.10 | 90 % |" in pages[1]
+    assert [round(ratio, 2) for _, ratio in celery_jobs.goals(report.celery)] == [0.5, 0.5, 0.5, 0.33]
     assert "| without results | 200 | 100 | 50 to 60 % | 120 to 130 % | 4.0 / 20 ms |" in pages[1]
     assert "| through the proxy | 0.5 ms | 0.6 ms | 1.5 s |" in pages[1]
     assert "| GET, 50 clients | 900 | 1,000 | 0.90 | 60 µs | 50 µs | 1.20 |" in pages[1]

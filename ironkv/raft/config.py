@@ -45,6 +45,8 @@ class RaftConfig:
 
     If the cluster exists already, its members get this long to contact the node.
     """
+    baseline_commits: int = 0
+    """Commits that a leader times with all followers before it tries a spare (spares.py); 0 for no spares."""
     promote_learners: bool = True
     """Whether the leader promotes a learner to voter as soon as it has caught up."""
 

@@ -9,7 +9,7 @@ The price is that a commit no longer takes the two fastest of three disks. That 
 are steady, and much if one fsync in fifty is slow. So the leader measures it (`CommitTimes`):
 
     phase      who gets each entry    how the phase ends
-    baseline   all followers          after `BASELINE_COMMITS`. Their times set the limit for a *late* commit
+    baseline   all followers          after 200 commits, whose times set the limit for a *late* commit
     trial      only a majority        when more than 1 % of the commits are late, or after `TRIAL_MS`
 
 As soon as one commit is late, all followers get their entries until the next heartbeat. So a follower that
@@ -26,8 +26,6 @@ from typing import Final
 from ironkv.raft.progress import REPLICATE, Progress
 from ironkv.raft.voters import Voters
 
-BASELINE_COMMITS: Final = 200
-"""Commits that a baseline measures at least. The limit comes from twice as many, once they are known."""
 BASELINE_GROWTH_MAX: Final = 32
 """Factor by which failed trials may lengthen the baseline. Each such trial costs a few late commits."""
 TRIAL_MS: Final = 30_000.0
@@ -49,13 +47,16 @@ WITHHELD_BYTES: Final = 64 << 10
 class CommitTimes:
     """Compares the times of commits with and without spares, and decides whether there may be any."""
 
-    __slots__ = ("_baseline", "_commits", "_credit", "_trial_until", "_wanted", "limit_ms")
+    __slots__ = ("_baseline", "_commits", "_credit", "_shortest", "_trial_until", "_wanted", "limit_ms")
 
-    def __init__(self) -> None:
+    def __init__(self, baseline_commits: int) -> None:
+        """Begin with a baseline of so many commits. With 0, it never ends."""
+        self._shortest = baseline_commits
         self.limit_ms = inf
         """Time in ms above which a commit is late. It is infinite except in a trial."""
-        self._baseline: deque[float] = deque(maxlen=2 * BASELINE_COMMITS)
-        self._wanted = BASELINE_COMMITS
+        self._baseline: deque[float] = deque(maxlen=2 * baseline_commits)
+        """Times of the last commits with all followers, in ms."""
+        self._wanted = baseline_commits
         """Length of the baseline, in commits."""
         self._commits = 0
         """Number of commits in this phase."""
@@ -67,14 +68,14 @@ class CommitTimes:
         self._commits += 1
         if self.limit_ms == inf:
             self._baseline.append(took_ms)
-            if self._commits >= self._wanted:
+            if self._commits == self._wanted:
                 self._begin_trial(now)
         elif took_ms > self.limit_ms:
             self._credit -= COMMITS_PER_LATE
             if self._credit < 0:
                 self.end_trial()
         elif now >= self._trial_until:
-            self._wanted = BASELINE_COMMITS
+            self._wanted = self._shortest
             self._begin_baseline()
         elif self._credit < LATE_BURST * COMMITS_PER_LATE:
             self._credit += 1
@@ -91,9 +92,9 @@ class CommitTimes:
         if self.limit_ms == inf:
             return
         if self._commits < LATE_BURST * COMMITS_PER_LATE:
-            self._wanted = min(2 * self._wanted, BASELINE_GROWTH_MAX * BASELINE_COMMITS)
+            self._wanted = min(2 * self._wanted, BASELINE_GROWTH_MAX * self._shortest)
         else:
-            self._wanted = max(self._wanted // 2, BASELINE_COMMITS)
+            self._wanted = max(self._wanted // 2, self._shortest)
         self._begin_baseline()
 
     def _begin_baseline(self) -> None:
@@ -106,9 +107,9 @@ class Spares:
 
     __slots__ = ("_followers", "_has_any", "_sent_at", "_times", "hurry_at", "logged_bytes", "timed_index")
 
-    def __init__(self, followers: Mapping[str, Progress]) -> None:
+    def __init__(self, followers: Mapping[str, Progress], baseline_commits: int) -> None:
         self._followers = followers
-        self._times = CommitTimes()
+        self._times = CommitTimes(baseline_commits)
         self._has_any = False
         self.logged_bytes = 0
         """Bytes of the entries since the last choice."""

@@ -56,9 +56,6 @@ class DriverEnv(Protocol):
     def flush(self) -> None:
         """Send the replies that are ready."""
 
-    def set_hurry_timer(self, delay_ms: float) -> None:
-        """Call `Driver.hurry` after `delay_ms`, which may be infinite. This replaces the previous timer."""
-
     def wake(self) -> None:
         """Schedule a call of `Driver.on_client_requests`."""
 

@@ -17,6 +17,7 @@ FOUNDING_WAIT_MS: Final = 800.0
 The members of an existing cluster dial it every 500 ms.
 """
 APPLY_BYTES: Final = 512 << 10
+BASELINE_COMMITS: Final = 200
 
 
 def build_core(settings: Settings, persistence: Persistence, applied: int, lease_reads: bool) -> RaftCore:
@@ -34,6 +35,7 @@ def build_core(settings: Settings, persistence: Persistence, applied: int, lease
             apply_bytes=APPLY_BYTES,
             incarnation=persistence.directory.incarnation if clustered else 0,
             founding_wait_ms=FOUNDING_WAIT_MS,
+            baseline_commits=BASELINE_COMMITS,
         ),
         HardState(journal.term_at_open, journal.voted_for, journal.commit, persistence.recovering),
         journal,

@@ -1,14 +1,11 @@
 """Wiring: the adapter through which the components of a Raft group call each other without imports."""
 
 import logging
-from asyncio import TimerHandle
 from collections.abc import Callable, Mapping
-from math import inf
 from typing import TYPE_CHECKING
 
 from ironkv.errors import FatalError, NotAvailable
 from ironkv.raft.configuration import Address
-from ironkv.raft.leader import EARLY_MS
 from ironkv.raft.messages import Entry, Persist, Role
 from ironkv.state.commands.admin.process_memory import process_memory
 from ironkv.state.keyspace.observers import Cause
@@ -39,7 +36,6 @@ class Wiring:
         self.requests_seen = requests_seen
         self._requests = 0
         """Value of `requests_seen` at the last journal write."""
-        self._hurry_timer: TimerHandle | None = None
         self._led_term = 0
         """Term in which this node leads; 0 if it does not."""
 
@@ -59,15 +55,6 @@ class Wiring:
 
     def guard(self, work: Callable[[float], None], now: float) -> None:
         self.scheduler.guard(work, now)
-
-    def set_hurry_timer(self, delay_ms: float) -> None:
-        if self._hurry_timer is not None:
-            self._hurry_timer.cancel()
-            self._hurry_timer = None
-        if delay_ms < inf:
-            self._hurry_timer = self.scheduler.run_later(
-                max(delay_ms, 0.0) + EARLY_MS, self._group.driver.hurry
-            )
 
     def not_leader(self) -> NotAvailable:
         return self._group.redirects.not_leader()

@@ -110,7 +110,7 @@ class AsyncWriter:
 
     def clear(self) -> None:
         """Make the eventfd unreadable. The kernel may signal it a moment after a write has completed."""
-        try:  # noqa: SIM105  (`suppress` costs three calls for each write)
+        try:  # `suppress` would cost three calls for each write
             os.eventfd_read(self.eventfd)
         except BlockingIOError:
             pass

@@ -4,6 +4,48 @@ from tests.mutation.plant import CORE, STORIES, WHOLE, Plant
 
 PLANTS = (
     Plant(
+        "a spare gets no entries with the heartbeat",
+        "raft/leader.py",
+        "                self._replicate(peer, progress)\n        if self._changing",
+        "                pass\n        if self._changing",
+        (STORIES,),
+    ),
+    Plant(
+        "a follower that a majority needs is spare",
+        "raft/spares.py",
+        "progress.is_idle and peer not in needed",
+        "progress.is_idle",
+        (STORIES,),
+    ),
+    Plant(
+        "a late commit does not reach the spare",
+        "replication/driver.py",
+        "        self.core.hurry()\n",
+        "",
+        ("tests/replication/test_spare_follower.py",),
+    ),
+    Plant(
+        "a trial of a spare survives any jitter",
+        "raft/spares.py",
+        "            if self._credit < 0:\n",
+        "            if False:\n",
+        ("tests/raft/test_spares.py",),
+    ),
+    Plant(
+        "a failover waits for the timeout of the follower with the longest log",
+        "raft/core.py",
+        "        if self._should_stand_for(message):\n",
+        "        if False:\n",
+        (STORIES,),
+    ),
+    Plant(
+        "WAIT waits for the spare's heartbeat",
+        "features/wait.py",
+        "            driver.core.replicate_to_all()\n",
+        "",
+        ("tests/replication/test_spare_follower.py",),
+    ),
+    Plant(
         "a configuration outlives its entry",
         "raft/follower.py",
         "                self._members.cut(new)\n",

@@ -13,6 +13,7 @@ In traces, `recovering` marks a node that has an empty directory and has not cau
 import random
 from collections.abc import Iterable
 from dataclasses import replace
+from math import inf
 
 import msgspec
 
@@ -65,6 +66,7 @@ class Node:
         self.members = Configuration(config.voters)
         """The configuration in the snapshot."""
         self.wiped = False
+        self.hurry_at = inf
 
     def start(self, now: float) -> None:
         self.applied = []
@@ -339,6 +341,7 @@ class World:
         for node, core in self.running():
             while (ready := core.ready(self.now)) is not None:
                 busy = True
+                node.hurry_at = ready.hurry_at
                 self.network.extend(ready.messages)
                 if ready.persist is not None:
                     node.disk.begin(ready.persist)
@@ -535,6 +538,20 @@ class World:
     def do_read(self, number: str, read_id: str) -> None:
         self.core(number).read(int(read_id), self.now)
         self._collect()
+
+    def do_idle(self, *numbers: str) -> None:
+        """idle 2 3: let nodes serve no clients."""
+        for number in numbers:
+            self.core(number).set_idle(True)
+
+    def do_connect(self, number: str) -> None:
+        """connect 2: give node 2 a client."""
+        self.core(number).set_idle(False)
+
+    def do_hurry(self, number: str) -> None:
+        """hurry 1: run the timer that node 1 has set for a late commit."""
+        assert self.node(number).hurry_at < inf, "it has set no such timer"
+        self.core(number).hurry()
 
     def do_lease(self, number: str) -> None:
         """lease 1: show whether the lease of node 1 holds."""

@@ -36,7 +36,7 @@ PLANTS = (
     Plant(
         "rounds: a blocking pop times out without a round",
         "features/blocking/blocking.py",
-        "if finds_nothing and not noops.is_confirmed(client):",
+        "if finds_nothing and not self.server.writes.noops.is_confirmed(client):",
         "if False:",
         (*ROUNDS, "tests/server/test_noop_writes.py"),
     ),

@@ -39,6 +39,11 @@ class Cluster:
             )
         )
         self._lease_reads = self.chance.random() < 0.8
+        self.spare_chance = random.Random(f"{seed} spares")
+        """Random numbers for all that concerns spare followers."""
+        self._baseline_commits = self.spare_chance.choice((0, 1, 1, 3))
+        self.spared_commits = 0
+        """Entries that a leader has acknowledged while a follower was spare."""
         self.begins_fresh = self.chance.random() < 0.5
         """Whether the nodes begin as recovering. Otherwise each is certain that it has promised nothing."""
         self.incarnations = count(1)
@@ -64,6 +69,7 @@ class Cluster:
             HEARTBEAT_MS,
             TIMEOUT_MS,
             lease_reads=self._lease_reads,
+            baseline_commits=self._baseline_commits,
             **self._limits,
         )
 
@@ -446,6 +452,15 @@ class Cluster:
                 node.read_under_lease()
         self.after(chance.expovariate(1 / self.weather.client_every), self._client)
 
+    def _come_and_go(self) -> None:
+        """Let the clients of a node connect or leave. A node without any may become a spare."""
+        chance = self.spare_chance
+        node = self.nodes[chance.choice(self.names)]
+        if node.core is not None and node.paused is None:
+            node.core.set_idle(chance.random() < 0.85)
+            node.work()
+        self.after(chance.expovariate(1 / 30), self._come_and_go)
+
     def _look_around(self) -> None:
         """Run the expensive checks from time to time, and look for reads that get no reply."""
         self.checks.logs_match()
@@ -487,6 +502,8 @@ class Cluster:
         self.after(250, self._look_around)
         self.after(0, self._stream)
         self.after(0, self._keep_house)
+        if self._baseline_commits:
+            self.after(0, self._come_and_go)
         self.run_until(STORM_MS)
         self._calm()
         self.run_until(STORM_MS + CALM_MS)

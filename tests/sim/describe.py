@@ -62,7 +62,7 @@ def message(value: Message) -> str:
         case AppendReply(match=None):
             says = f"Reject round={value.round} hint={value.hint_index}.{value.hint_term}"
         case AppendReply():
-            says = f"Ack round={value.round} match={value.match}"
+            says = f"Ack round={value.round} match={value.match}{' idle' if value.is_idle else ''}"
         case PreVote():
             says = f"PreVote? last={value.last_index}.{value.last_term}"
         case Vote():

@@ -60,7 +60,7 @@ class Node:
         self.crashed_at = 0.0
         """Time in ms when the earlier process of this node ended."""
         self._seen_leading = (0, False)
-        self._tick_at = inf
+        self._tick_at = self._hurry_at = inf
 
     @property
     def core_now(self) -> RaftCore:
@@ -232,6 +232,9 @@ class Node:
                 self.disk.begin(ready.persist)
                 mark = ready.persist.mark
                 self.later(cluster.disk_delay(self), lambda mark=mark: self.persisted(mark))
+            if ready.hurry_at != self._hurry_at:
+                self._hurry_at = due = ready.hurry_at
+                self.later(max(0.0, due - self.clock()) / self.rate, lambda due=due: self._hurry(due))
             self._look_at_role()
             for entry in ready.committed:
                 self._apply(entry)
@@ -249,6 +252,11 @@ class Node:
                 "the window is overrun",
             )
         self._schedule_tick()
+
+    def _hurry(self, due: float) -> None:
+        if due == self._hurry_at:
+            self.core_now.hurry()
+            self.work()
 
     def _schedule_tick(self) -> None:
         due = (self.core_now.next_wakeup() - self.offset) / self.rate
@@ -284,6 +292,7 @@ class Node:
             if self.cluster.trace:
                 self.cluster.tell(f"{self.name} acknowledges {describe.entry(entry)}")
             self.cluster.checks.acknowledged(entry)
+            self.cluster.spared_commits += any(each.is_spare for each in self.core_now.followers.values())
         elif mine is not None:
             self.cluster.checks.overwritten(mine)
 

@@ -24,6 +24,13 @@ def test_lease_outlives_the_nodes_that_confirmed_it(seed: int) -> None:
     cluster.run()
 
 
+def test_runs_have_spare_followers() -> None:
+    clusters = [Cluster(seed) for seed in range(10)]
+    for cluster in clusters:
+        cluster.run()
+    assert sum(cluster.spared_commits > 0 for cluster in clusters) >= 4
+
+
 @pytest.mark.parametrize("seed", range(100))
 def test_run(seed: int) -> None:
     try:

@@ -61,6 +61,7 @@ def test_each_drawn_constant_exists() -> None:
         *knobs.OF_CLOCKS,
         *knobs.OF_DEAD_LINKS,
         *knobs.OF_WAITS,
+        *knobs.OF_SPARES,
         *knobs.OF_HANGING_DISKS,
         *knobs.OF_MASS_EXPIRY,
         *knobs.OF_SICK_LEADERS,

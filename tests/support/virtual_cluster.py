@@ -58,6 +58,13 @@ MEMORY_MIN = 2 << 30
 """Free bytes of the file system in memory above which the nodes use it."""
 
 
+class Timer:
+    is_cancelled = False
+
+    def cancel(self) -> None:
+        self.is_cancelled = True
+
+
 class Loop:
     """The part of an event loop that a node uses outside of its sockets."""
 
@@ -69,12 +76,15 @@ class Loop:
 
     call_soon_threadsafe = call_soon
 
-    def call_later(self, delay_s: float, work: Callable[..., Any], *args: Any) -> None:
+    def call_later(self, delay_s: float, work: Callable[..., Any], *args: Any) -> Timer:
+        timer = Timer()
+
         def run() -> None:
             if self._node.cluster.nodes.get(self._node.id) is self._node:
-                self._node.do(lambda: work(*args))
+                self._node.do(lambda: timer.is_cancelled or work(*args))
 
         self._node.cluster.at(delay_s * 1000.0, run)
+        return timer
 
 
 def fix_script_time(node: OpenNode, ms: float) -> None:

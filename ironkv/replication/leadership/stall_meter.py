@@ -19,8 +19,9 @@ quota, only the leader exhausts it and has to wait. Handing over would not help,
 wait just as long.
 
 A healthy node must not wake up only to measure this, so the meter normally looks at the timer of the cron.
-That timer misses much of a short pause, and its interval depends on the node's role. So after a second with
-any stall, the meter uses a timer of its own, which is the same on all nodes.
+That timer misses much of a short pause, and its interval depends on the node's role. So after any delay, the
+meter uses a timer of its own for a few seconds. It also sets that timer once for each sample, because pauses
+that recur at the interval of the cron never delay the cron.
 
 Only Linux reports the waiting time. On other systems, no node ever counts as stalled.
 """
@@ -36,8 +37,8 @@ if TYPE_CHECKING:
 
 PROBE_S: Final = 0.04
 """Interval of the meter's own timer."""
-SUSPICIOUS_S: Final = 0.05
-"""Stalled seconds in a sample from which that timer runs, for as long as the results cover the sample."""
+SUSPICIOUS_S: Final = 0.01
+"""Delay from which that timer keeps running."""
 SAMPLE_S: Final = 1.0
 """Minimum seconds between two readings of the threads' times."""
 SAMPLES: Final = 3
@@ -75,7 +76,7 @@ class StallMeter:
         """Monotonic time for which the meter's own timer is set, or None."""
         self._late_s = 0.0
         """Sum of the timer's delays since `_sampled_s`."""
-        self._is_suspicious = False
+        self._suspicious_until_s = 0.0
 
     def start(self) -> None:
         self._sampled_s = clock.boot_s()
@@ -116,9 +117,12 @@ class StallMeter:
 
     def _add_delay(self, delay_s: float, now_s: float) -> None:
         self._late_s += delay_s
-        if now_s - self._sampled_s >= SAMPLE_S:
+        if delay_s >= SUSPICIOUS_S:
+            self._suspicious_until_s = now_s + SAMPLES * SAMPLE_S
+        is_sample_due = now_s - self._sampled_s >= SAMPLE_S
+        if is_sample_due:
             self._take_sample(now_s)
-        if self._is_suspicious:
+        if is_sample_due or now_s < self._suspicious_until_s:
             self._set_timer(now_s)
 
     def _take_sample(self, now_s: float) -> None:
@@ -137,4 +141,3 @@ class StallMeter:
             self._samples.clear()
         self._sampled_s = now_s
         self._late_s = 0.0
-        self._is_suspicious = any(each.stalled_s >= SUSPICIOUS_S for each in self._samples)

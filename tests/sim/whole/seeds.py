@@ -93,3 +93,5 @@ WITHOUT_RETURNS: Final = frozenset(FAILED[: FAILED.index(1690152) + 1])
 """Seeds that failed before runs had `leaving_workers`."""
 WITHOUT_BACKLOG: Final = frozenset(FAILED[: FAILED.index(8800024) + 1])
 """Seeds that failed before the last phase could be that of `backlog`."""
+WITHOUT_SPARES: Final = frozenset(FAILED[: FAILED.index(8800024) + 1])
+"""Seeds that failed before runs had spare followers."""

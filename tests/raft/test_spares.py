@@ -1,0 +1,63 @@
+"""The trials of a spare follower: they last while commits are steady, and cost little while they vary."""
+
+from math import inf
+from random import Random
+
+import pytest
+
+from ironkv.raft.spares import TRIAL_MS, CommitTimes
+from ironkv.replication.raft_core import BASELINE_COMMITS
+
+COMMITS = 30_000
+
+
+def run(disk_ms):
+    """Return the share of commits with a spare, and their p99 divided by that of a leader without spares."""
+    times = CommitTimes(BASELINE_COMMITS)
+    now = 0.0
+    spared = 0
+    taken = []
+    with_all = []
+    for _ in range(COMMITS):
+        leader, needed, spare = disk_ms(), disk_ms(), disk_ms()
+        with_all.append(sorted((leader, needed, spare))[1])
+        if times.limit_ms < inf:
+            spared += 1
+            spare += times.limit_ms  # it gets the entry once the commit is late
+        taken.append(sorted((leader, needed, spare))[1])
+        now += taken[-1] + 5
+        times.record(taken[-1], now)
+    own, other = (sorted(each)[COMMITS * 99 // 100] for each in (taken, with_all))
+    return spared / COMMITS, own / other
+
+
+@pytest.mark.parametrize("sigma", [0.0, 0.05, 0.1])
+def test_steady_disks_have_a_spare_nearly_all_the_time(sigma):
+    random = Random(1)
+    share, ratio = run(lambda: 2 * random.lognormvariate(0, sigma))
+    assert share > 0.9
+    assert ratio <= 1.2
+
+
+@pytest.mark.parametrize("sigma", [0.15, 0.2, 0.3, 0.5, 1.0])
+def test_jitter_raises_the_p99_by_at_most_a_fifth(sigma):
+    random = Random(1)
+    _, ratio = run(lambda: 2 * random.lognormvariate(0, sigma))
+    assert ratio <= 1.2
+
+
+@pytest.mark.parametrize("spike_share", [0.002, 0.005, 0.01, 0.02, 0.04, 0.2])
+def test_spikes_raise_the_p99_by_at_most_a_fifth(spike_share):
+    random = Random(1)
+    _, ratio = run(lambda: 2 * random.lognormvariate(0, 0.1) + 20 * (random.random() < spike_share))
+    assert ratio <= 1.2
+
+
+def test_a_limit_from_an_earlier_load_expires():
+    times = CommitTimes(2)
+    times.record(30.0, 0.0)
+    times.record(30.0, 0.0)
+    times.record(1.0, TRIAL_MS - 1)
+    assert times.limit_ms == pytest.approx(36)
+    times.record(1.0, TRIAL_MS)
+    assert times.limit_ms == inf
