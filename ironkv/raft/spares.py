@@ -10,7 +10,7 @@ are steady, and much if one fsync in fifty is slow. So the leader measures it (`
 
     phase      who gets each entry    how the phase ends
     baseline   all followers          after 200 commits, whose times set the limit for a *late* commit
-    trial      only a majority        when more than 1 % of the commits are late, or after `TRIAL_MS`
+    trial      only a majority        when too many commits are late, about 1 %, or after `TRIAL_MS`
 
 As soon as one commit is late, all followers get their entries until the next heartbeat. So a follower that
 stalls delays one commit by about the limit, and the spare then takes its place.
@@ -38,6 +38,8 @@ The aim is to keep the 99th percentile, but a few hundred commits show only the 
 """
 COMMITS_PER_LATE: Final = 100
 """Commits of which one may be late in the long run."""
+RESCUE_WEIGHT: Final = 3
+"""Late commits that one counts as if only a spare could complete it. It has taken about twice the limit."""
 LATE_BURST: Final = 4
 """Late commits in a row that a trial survives."""
 WITHHELD_BYTES: Final = 64 << 10
@@ -63,7 +65,7 @@ class CommitTimes:
         self._credit = 0
         self._trial_until = 0.0
 
-    def record(self, took_ms: float, now: float) -> None:
+    def record(self, took_ms: float, now: float, *, has_needed_spare: bool = False) -> None:
         """Record the time from sending an entry to its commit. This may begin the next phase."""
         self._commits += 1
         if self.limit_ms == inf:
@@ -71,7 +73,7 @@ class CommitTimes:
             if self._commits == self._wanted:
                 self._begin_trial(now)
         elif took_ms > self.limit_ms:
-            self._credit -= COMMITS_PER_LATE
+            self._credit -= COMMITS_PER_LATE * (RESCUE_WEIGHT if has_needed_spare else 1)
             if self._credit < 0:
                 self.end_trial()
         elif now >= self._trial_until:
@@ -105,12 +107,16 @@ class CommitTimes:
 class Spares:
     """One leader's choice of its spare followers. Only this class sets `Progress.is_spare`."""
 
-    __slots__ = ("_followers", "_has_any", "_sent_at", "_times", "hurry_at", "logged_bytes", "timed_index")
+    __slots__ = (
+        "_chosen", "_followers", "_has_any", "_sent_at", "_times", "hurry_at", "logged_bytes", "timed_index",
+    )  # fmt: skip
 
     def __init__(self, followers: Mapping[str, Progress], baseline_commits: int) -> None:
         self._followers = followers
         self._times = CommitTimes(baseline_commits)
         self._has_any = False
+        self._chosen: list[Progress] = []
+        """The spares of the last choice, even after `use_all`."""
         self.logged_bytes = 0
         """Bytes of the entries since the last choice."""
         self.timed_index = 0
@@ -134,9 +140,13 @@ class Spares:
 
     def end_timing(self, now: float) -> None:
         """Record that the entry `timed_index` is committed."""
+        took_ms = now - self._sent_at
+        has_needed_spare = took_ms > self._times.limit_ms and any(
+            each.match >= self.timed_index for each in self._chosen
+        )
         self.timed_index = 0
         self.hurry_at = inf
-        self._times.record(now - self._sent_at, now)
+        self._times.record(took_ms, now, has_needed_spare=has_needed_spare)
         if self._has_any and self._times.limit_ms == inf:
             self.use_all()
 
@@ -149,11 +159,11 @@ class Spares:
             self.use_all()
             return
         needed = sorted(voters.others, key=lambda peer: _rank(followers[peer]))[: len(voters.ids) // 2]
-        self._has_any = False
         for peer, progress in followers.items():
             progress.is_spare = progress.is_idle and peer not in needed
             progress.early_acks = 0
-            self._has_any |= progress.is_spare
+        self._chosen = [each for each in followers.values() if each.is_spare]
+        self._has_any = bool(self._chosen)
         if self.timed_index and self._has_any:  # the entries after it need a deadline, too
             self.hurry_at = self._sent_at + self._times.limit_ms
 

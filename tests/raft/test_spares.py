@@ -26,7 +26,7 @@ def run(disk_ms):
             spare += times.limit_ms  # it gets the entry once the commit is late
         taken.append(sorted((leader, needed, spare))[1])
         now += taken[-1] + 5
-        times.record(taken[-1], now)
+        times.record(taken[-1], now, has_needed_spare=spare < max(leader, needed))
     own, other = (sorted(each)[COMMITS * 99 // 100] for each in (taken, with_all))
     return spared / COMMITS, own / other
 
@@ -51,6 +51,17 @@ def test_spikes_raise_the_p99_by_at_most_a_fifth(spike_share):
     random = Random(1)
     _, ratio = run(lambda: 2 * random.lognormvariate(0, 0.1) + 20 * (random.random() < spike_share))
     assert ratio <= 1.2
+
+
+def test_a_trial_ends_if_the_spare_must_rescue_one_commit_in_150():
+    times = CommitTimes(BASELINE_COMMITS)
+    for _ in range(BASELINE_COMMITS):
+        times.record(1.0, 0.0)
+    for _ in range(2):
+        for _ in range(149):
+            times.record(1.0, 0.0)
+        times.record(2.5, 0.0, has_needed_spare=True)
+    assert times.limit_ms == inf
 
 
 def test_a_limit_from_an_earlier_load_expires():
