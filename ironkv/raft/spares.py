@@ -9,8 +9,8 @@ The price is that a commit no longer takes the two fastest of three disks. That 
 are steady, and much if one fsync in fifty is slow. So the leader measures it (`CommitTimes`):
 
     phase      who gets each entry    how the phase ends
-    baseline   all followers          after 200 commits, whose times set the limit for a *late* commit
-    trial      only a majority        when too many commits are late, about 1 %, or after `TRIAL_MS`
+    baseline   all followers          after 200 commits, whose 99th percentile says which commit is *late*
+    trial      only a majority        when the 95th or 99th percentile has risen, or after `TRIAL_MS`
 
 As soon as one commit is late, all followers get their entries until the next heartbeat. So a follower that
 stalls delays one commit by about the limit, and the spare then takes its place.
@@ -19,7 +19,7 @@ Raft allows any message to be delayed, so no safety guarantee depends on these r
 """
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Final
 
@@ -30,26 +30,41 @@ BASELINE_GROWTH_MAX: Final = 32
 """Factor by which failed trials may lengthen the baseline. Each such trial costs a few late commits."""
 TRIAL_MS: Final = 30_000.0
 """Time in ms after which a trial ends anyway, because the load may have changed since the baseline."""
-LIMIT_PERCENTILE: Final = 98
-LIMIT_FACTOR: Final = 1.2
-"""A commit is late if it takes this many times as long as that percentile of the baseline.
-
-The aim is to keep the 99th percentile, but a few hundred commits show only the 98th reliably.
-"""
-COMMITS_PER_LATE: Final = 100
-"""Commits of which one may be late in the long run."""
+RISE_MAX: Final = 1.15
+"""Factor by which a spare may raise a percentile of the commits' times."""
+BURST: Final = 4
+"""Commits in a row that may exceed the limit for the 99th percentile without ending a trial."""
 RESCUE_WEIGHT: Final = 3
 """Late commits that one counts as if only a spare could complete it. It has taken about twice the limit."""
-LATE_BURST: Final = 4
-"""Late commits in a row that a trial survives."""
 WITHHELD_BYTES: Final = 64 << 10
 """Bytes of entries between two heartbeats from which nobody is spare. A spare must catch up quickly."""
+
+
+class _PercentileLimit:
+    """A time that only a certain share of the commits may exceed, such as 1 % for the 99th percentile."""
+
+    __slots__ = ("_cost", "_credit", "limit_ms")
+
+    def __init__(self, percentile: int, baseline: Sequence[float]) -> None:
+        """`baseline` has the times of the commits with all followers, in ascending order."""
+        self.limit_ms = RISE_MAX * baseline[len(baseline) * percentile // 100]
+        self._cost = 100 // (100 - percentile)
+        self._credit = 100 * BURST
+        """Each commit within the limit earns one unit, and each other one takes `_cost`."""
+
+    def holds_after(self, took_ms: float, weight: int) -> bool:
+        """Count a commit, `weight` times if it exceeds the limit. Return whether few enough commits do."""
+        if took_ms > self.limit_ms:
+            self._credit -= weight * self._cost
+        elif self._credit < 100 * BURST:
+            self._credit += 1
+        return self._credit >= 0
 
 
 class CommitTimes:
     """Compares the times of commits with and without spares, and decides whether there may be any."""
 
-    __slots__ = ("_baseline", "_commits", "_credit", "_shortest", "_trial_until", "_wanted", "limit_ms")
+    __slots__ = ("_baseline", "_commits", "_limits", "_shortest", "_trial_until", "_wanted", "limit_ms")
 
     def __init__(self, baseline_commits: int) -> None:
         """Begin with a baseline of so many commits. With 0, it never ends."""
@@ -62,7 +77,7 @@ class CommitTimes:
         """Length of the baseline, in commits."""
         self._commits = 0
         """Number of commits in this phase."""
-        self._credit = 0
+        self._limits: tuple[_PercentileLimit, ...] = ()
         self._trial_until = 0.0
 
     def record(self, took_ms: float, now: float, *, has_needed_spare: bool = False) -> None:
@@ -72,28 +87,29 @@ class CommitTimes:
             self._baseline.append(took_ms)
             if self._commits == self._wanted:
                 self._begin_trial(now)
-        elif took_ms > self.limit_ms:
-            self._credit -= COMMITS_PER_LATE * (RESCUE_WEIGHT if has_needed_spare else 1)
-            if self._credit < 0:
+            return
+        weight = RESCUE_WEIGHT if has_needed_spare else 1
+        for limit in self._limits:
+            if not limit.holds_after(took_ms, weight):
                 self.end_trial()
-        elif now >= self._trial_until:
+                return
+        if now >= self._trial_until:
             self._wanted = self._shortest
             self._begin_baseline()
-        elif self._credit < LATE_BURST * COMMITS_PER_LATE:
-            self._credit += 1
 
     def _begin_trial(self, now: float) -> None:
         times = sorted(self._baseline)
-        self.limit_ms = LIMIT_FACTOR * times[len(times) * LIMIT_PERCENTILE // 100]
+        # Among a few hundred commits, two or three outliers can put the 99th percentile far too high.
+        self._limits = p95, p99 = _PercentileLimit(95, times), _PercentileLimit(99, times)
+        self.limit_ms = min(p99.limit_ms, 2 * p95.limit_ms)
         self._commits = 0
-        self._credit = LATE_BURST * COMMITS_PER_LATE
         self._trial_until = now + TRIAL_MS
 
     def end_trial(self) -> None:
         """End a trial that has failed, if one is running. The sooner it has, the later the next begins."""
         if self.limit_ms == inf:
             return
-        if self._commits < LATE_BURST * COMMITS_PER_LATE:
+        if self._commits < 100 * BURST:
             self._wanted = min(2 * self._wanted, BASELINE_GROWTH_MAX * self._shortest)
         else:
             self._wanted = max(self._wanted // 2, self._shortest)

@@ -27,8 +27,8 @@ PLANTS = (
     Plant(
         "a trial of a spare survives any jitter",
         "raft/spares.py",
-        "            if self._credit < 0:\n",
-        "            if False:\n",
+        "        return self._credit >= 0\n",
+        "        return True\n",
         ("tests/raft/test_spares.py",),
     ),
     Plant(

@@ -1,5 +1,6 @@
 """The trials of a spare follower: they last while commits are steady, and cost little while they vary."""
 
+from itertools import chain
 from math import inf
 from random import Random
 
@@ -39,6 +40,13 @@ def test_steady_disks_have_a_spare_nearly_all_the_time(sigma):
     assert ratio <= 1.2
 
 
+def test_a_machine_that_delays_all_nodes_alike_keeps_its_spare():
+    random = Random(1)
+    delays = chain.from_iterable([1.4 * random.lognormvariate(0, 0.6)] * 3 for _ in range(COMMITS))
+    share, _ = run(lambda: next(delays))
+    assert share > 0.75
+
+
 @pytest.mark.parametrize("sigma", [0.15, 0.2, 0.3, 0.5, 1.0])
 def test_jitter_raises_the_p99_by_at_most_a_fifth(sigma):
     random = Random(1)
@@ -69,6 +77,6 @@ def test_a_limit_from_an_earlier_load_expires():
     times.record(30.0, 0.0)
     times.record(30.0, 0.0)
     times.record(1.0, TRIAL_MS - 1)
-    assert times.limit_ms == pytest.approx(36)
+    assert times.limit_ms == pytest.approx(34.5)
     times.record(1.0, TRIAL_MS)
     assert times.limit_ms == inf
