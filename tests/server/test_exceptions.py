@@ -215,13 +215,14 @@ def test_periodic_job_survives_an_exception_at_any_call(make_cluster: Maker) -> 
     ask(cluster.nodes["node2"].client(), "CONFIG SET timeout 99", "SET k v")
     ask(leader.client(), "CONFIG SET maxmemory-policy allkeys-lru")
     calls = count()
-    jobs = leader.cron._jobs
-    for number, (_, job) in enumerate(jobs):
-        if str(job.__module__).startswith("ironkv.features."):
-            jobs[number] = (
-                0.0,
-                raising(job, lambda: Countdown(next(calls) // len(jobs), PlantedMemoryError())),
-            )
+    total = sum(len(group.jobs) for group in leader.cron._groups)
+    for group in leader.cron._groups:
+        group.interval_s = group.due_s = 0.0
+        for number, job in enumerate(group.jobs):
+            if str(job.__module__).startswith("ironkv.features."):
+                group.jobs[number] = raising(
+                    job, lambda: Countdown(next(calls) // total, PlantedMemoryError())
+                )
     cluster.advance(2000)
     assert leader.scheduler.internal_errors.count > 20
     assert not leader.faults

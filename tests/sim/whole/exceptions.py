@@ -92,12 +92,12 @@ class Exceptions:
 
     def disturb_jobs(self, process: Process) -> None:
         """Let the periodic jobs of a node raise exceptions."""
-        jobs = process.cron._jobs
-        for number, (interval_s, job) in enumerate(jobs):
-            if not self._spares_timers:
-                jobs[number] = interval_s, partial(self.run, process.computer, job)
-            elif self._share and str(job.__module__).startswith("ironkv.features."):
-                jobs[number] = interval_s, raising(job, partial(self._countdown_of_old_seeds, process))
+        for group in process.cron._groups:
+            for number, job in enumerate(group.jobs):
+                if not self._spares_timers:
+                    group.jobs[number] = partial(self.run, process.computer, job)
+                elif self._share and str(job.__module__).startswith("ironkv.features."):
+                    group.jobs[number] = raising(job, partial(self._countdown_of_old_seeds, process))
 
     def _countdown_of_old_seeds(self, process: Process) -> Countdown | None:
         countdown = self._countdown() if self._chance.random() < self._share else None
