@@ -28,6 +28,7 @@ from bench import (
     overload,
     pauses,
     proxy_connections,
+    queue_sizes,
     queue_watch,
     read_modes,
     regression,
@@ -108,6 +109,7 @@ def _measure(
             report.queues = queue_watch.measure(
                 parent, 100_000 if quick else 1_000_000, 10 if quick else 60, log
             )
+            report.queues += queue_sizes.measure(parent, 40_000 if quick else 200_000, log)
         case "headline":
             report.headline = headline.measure(parent, report.rounds, 4_000 if quick else 60_000, log)
         case "reads":
