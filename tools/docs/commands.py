@@ -116,8 +116,8 @@ DIFFERING: Final = {
     "SCRIPT FLUSH, SCRIPT LOAD": "is replicated to all nodes, and a loaded script survives restarts",
     "SHUTDOWN": "stops the node gracefully. SAVE, NOW and FORCE have no effect. NOSAVE also aborts a running script",
     "SWAPDB": "the number of databases is fixed at 16",
-    "WAIT": "counts the followers that have this connection's writes on disk. Even without WAIT, a write is acknowledged only after a majority has it",
-    "WAITAOF": "the first number is 1 if this node has the writes on disk",
+    "WAIT": "counts the followers that have this connection's writes on disk. Even without WAIT, a write is acknowledged only after a majority has it. A follower treats it like a write",
+    "WAITAOF": "the first number is 1 if this node has the writes on disk. A follower treats it like a write",
     "XADD": "automatic ids use the time of the cluster clock. IDMP and IDMPAUTO of Redis 8.6 are missing",
     "XREAD, XREADGROUP": "without MAXCOUNT and MAXSIZE of Redis 8.10",
 }
