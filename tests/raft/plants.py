@@ -4,7 +4,7 @@ from tests.mutation.plant import CORE, STORIES, WHOLE, Plant
 
 PLANTS = (
     Plant(
-        "a spare gets no entries with the heartbeat",
+        "a spare ends with each heartbeat",
         "raft/leader.py",
         "                self._replicate(peer, progress)\n        if self._changing",
         "                pass\n        if self._changing",
