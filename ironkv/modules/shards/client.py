@@ -28,7 +28,7 @@ SPREAD_S: Final = 5.0
 PROXIES_S: Final = 15.0
 """Maximum seconds for which a tool waits for proxies. This exceeds their default failover timeout."""
 POLLED_S: Final = 1.0
-"""Seconds after its last poll for which a proxy counts as using a shard. It polls ten times a second."""
+"""Seconds after its last poll for which a proxy counts as using a shard. It polls the leader every 0.1 s."""
 _PROXY_REPORT: Final = re.compile(r"id=(\w+),.*,silent_seconds=([\d.]+)")
 
 
@@ -170,12 +170,13 @@ def wait_for_proxies_to_leave(removed: ShardInfo, access: Access) -> None:
 
 
 def _proxies_at(shard: ShardInfo, access: Access) -> set[str]:
-    """Return the ids of the proxies that poll the first node of a shard that answers."""
+    """Return the ids of the proxies that poll any node of a shard."""
+    proxies = set()
     for node in shard.members:
         with suppress(OSError, ErrorReply), access.connect(node.host, node.port, node.id, SPREAD_S) as client:
             found = map(_PROXY_REPORT.match, info(client.call("INFO", "health")).values())
-            return {each[1] for each in found if each is not None and float(each[2]) < POLLED_S}
-    return set()
+            proxies |= {each[1] for each in found if each is not None and float(each[2]) < POLLED_S}
+    return proxies
 
 
 def _decoded(reply: Reply) -> ShardMap:
