@@ -119,7 +119,12 @@ class Waits(Feature):
         self.waits[wait] = timer
         self.server.clients.blocked(client)
         self.group.events.raft_messages.subscribe(self._check)
+        self.group.events.journal_written.subscribe(self._check_soon)
         return future
+
+    def _check_soon(self) -> None:
+        """Check the waits once Raft has learned of this node's own write, which may be the last one."""
+        self.group.scheduler.call_soon(self._check)
 
     def _check(self) -> None:
         """Answer the waits that are satisfied. If this node no longer leads, answer all waits."""
@@ -151,3 +156,4 @@ class Waits(Feature):
             timer.cancel()
         if not self.waits:
             self.group.events.raft_messages.unsubscribe(self._check)
+            self.group.events.journal_written.unsubscribe(self._check_soon)

@@ -67,6 +67,17 @@ def test_wait_for_all_followers_needs_no_heartbeat(cluster, command, reply):
     assert missing(cluster, "node3") == 0
 
 
+def test_waitaof_ends_with_the_leaders_own_write(cluster, monkeypatch):
+    client = cluster.leader().client()
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster.leader(), "finish", lambda: False)
+        assert client.ask("SET k 1", "WAITAOF 1 0 0") == []
+        cluster.advance(10)
+        assert client.take() == [b"OK"]
+    cluster.advance(1)
+    assert client.take() == [[1, 2]]
+
+
 def test_a_client_of_the_spare_waits_for_no_heartbeat(cluster):
     writer = cluster.leader().client()
     writer.ask("SET k 1")
