@@ -10,7 +10,7 @@ are steady, and much if one fsync in fifty is slow. So the leader measures it (`
 
     phase      who gets each entry    how the phase ends
     baseline   all followers          after 200 commits, whose 99th percentile says which commit is *late*
-    trial      only a majority        when the 95th or 99th percentile has risen, or after `TRIAL_MS`
+    trial      only a majority        when the median or a high percentile has risen, or after `TRIAL_MS`
 
 As soon as one commit is late, all followers get their entries until the next heartbeat. So a follower that
 stalls delays one commit by about the limit, and the spare then takes its place.
@@ -19,7 +19,7 @@ Raft allows any message to be delayed, so no safety guarantee depends on these r
 """
 
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from math import inf
 from typing import Final
 
@@ -31,7 +31,14 @@ BASELINE_GROWTH_MAX: Final = 32
 TRIAL_MS: Final = 30_000.0
 """Time in ms after which a trial ends anyway, because the load may have changed since the baseline."""
 RISE_MAX: Final = 1.15
-"""Factor by which a spare may raise a percentile of the commits' times."""
+"""Factor by which a spare may raise the 95th and the 99th percentile of the commits' times."""
+MEDIAN_RISE_MAX: Final = 1.5
+"""The same for the median, which a few slow commits in the baseline do not lift.
+
+It has more room, because all commits become slower when the machine gets busy.
+"""
+MEDIAN_STEP: Final = 8
+"""Units of credit by which a commit counts for the median, so that 50 slow ones in a row end a trial."""
 BURST: Final = 4
 """Commits in a row that may exceed the limit for the 99th percentile without ending a trial."""
 RESCUE_WEIGHT: Final = 3
@@ -43,21 +50,21 @@ WITHHELD_BYTES: Final = 64 << 10
 class _PercentileLimit:
     """A time that only a certain share of the commits may exceed, such as 1 % for the 99th percentile."""
 
-    __slots__ = ("_cost", "_credit", "limit_ms")
+    __slots__ = ("_cost", "_credit", "_gain", "limit_ms")
 
-    def __init__(self, percentile: int, baseline: Sequence[float]) -> None:
-        """`baseline` has the times of the commits with all followers, in ascending order."""
-        self.limit_ms = RISE_MAX * baseline[len(baseline) * percentile // 100]
-        self._cost = 100 // (100 - percentile)
+    def __init__(self, limit_ms: float, *, gain: int, cost: int) -> None:
+        """Each commit within the limit earns `gain` units of credit, and each other one takes `cost`."""
+        self.limit_ms = limit_ms
+        self._gain = gain
+        self._cost = cost
         self._credit = 100 * BURST
-        """Each commit within the limit earns one unit, and each other one takes `_cost`."""
 
     def holds_after(self, took_ms: float, weight: int) -> bool:
         """Count a commit, `weight` times if it exceeds the limit. Return whether few enough commits do."""
         if took_ms > self.limit_ms:
             self._credit -= weight * self._cost
         elif self._credit < 100 * BURST:
-            self._credit += 1
+            self._credit += self._gain
         return self._credit >= 0
 
 
@@ -99,9 +106,14 @@ class CommitTimes:
 
     def _begin_trial(self, now: float) -> None:
         times = sorted(self._baseline)
+        median, p95, p99 = (times[len(times) * percentile // 100] for percentile in (50, 95, 99))
+        self._limits = (
+            _PercentileLimit(MEDIAN_RISE_MAX * median, gain=MEDIAN_STEP, cost=MEDIAN_STEP),
+            _PercentileLimit(RISE_MAX * p95, gain=1, cost=20),
+            _PercentileLimit(RISE_MAX * p99, gain=1, cost=100),
+        )
         # Among a few hundred commits, two or three outliers can put the 99th percentile far too high.
-        self._limits = p95, p99 = _PercentileLimit(95, times), _PercentileLimit(99, times)
-        self.limit_ms = min(p99.limit_ms, 2 * p95.limit_ms)
+        self.limit_ms = RISE_MAX * min(p99, 2 * p95)
         self._commits = 0
         self._trial_until = now + TRIAL_MS
 

@@ -72,6 +72,16 @@ def test_a_trial_ends_if_the_spare_must_rescue_one_commit_in_150():
     assert times.limit_ms == inf
 
 
+def test_a_short_slow_period_in_the_baseline_does_not_excuse_a_slow_follower():
+    times = CommitTimes(BASELINE_COMMITS)
+    for number in range(BASELINE_COMMITS):
+        times.record(30.0 if number < 30 else 3.0, 0.0)
+    assert times.limit_ms < inf
+    for _ in range(60):
+        times.record(13.0, 0.0)
+    assert times.limit_ms == inf
+
+
 def test_a_limit_from_an_earlier_load_expires():
     times = CommitTimes(2)
     times.record(30.0, 0.0)
