@@ -37,6 +37,20 @@ def test_only_the_leader_gets_every_poll(cluster, polls):
     assert proxy.proxy.is_resting
 
 
+def test_a_new_client_does_not_delay_the_next_poll(cluster, polls):
+    proxy = VirtualProxy(cluster)
+    cluster.advance(1_000)
+    for wait_ms in range(10, 100, 20):
+        polls.clear()
+        while not polls:
+            cluster.advance(1)
+        polls.clear()
+        cluster.advance(wait_ms)
+        proxy.client()
+        cluster.advance(126 - wait_ms)
+        assert polls["node1"] == 1
+
+
 def test_all_nodes_are_polled_once_the_leader_is_late(cluster, polls):
     proxy = VirtualProxy(cluster)
     cluster.advance(1_000)
@@ -61,3 +75,13 @@ def test_a_request_ends_the_rest_and_meets_the_present_time(cluster):
     client.ask("GET k")
     assert not proxy.proxy.is_resting
     assert proxy.now() - proxy.proxy.now <= behind_s
+
+
+@pytest.mark.parametrize("calm_ms", range(1_000, 2_000, 200))
+def test_an_old_answer_of_a_seed_does_not_delay_the_notice_of_an_outage(cluster, calm_ms):
+    proxy = VirtualProxy(cluster)
+    cluster.advance(calm_ms)
+    for name in cluster.nodes:
+        proxy.mute(name)
+    cluster.advance(3_000)
+    assert min(shard.silent_s for shard in proxy.proxy.shards.all) >= 2.9

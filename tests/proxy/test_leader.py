@@ -36,7 +36,7 @@ def test_a_stranger_at_the_address_of_a_member_is_ignored(cluster: Cluster, fiel
     answer = handlers["IRONKV|LEADER"]
 
     def as_a_stranger(*args: Any) -> list[object]:
-        reply = [99, b"node3", *answer(*args)[2:]]
+        reply = [99, b"node3", *answer(*args).value[2:]]
         reply[field] = b"1"
         reply[1] = reply[2]
         return reply
@@ -93,7 +93,8 @@ def test_a_shard_of_another_cluster_gives_a_new_proxy_no_map(cluster: Cluster) -
     handlers = cluster.nodes["node1"].server.loop.handlers
     answer = handlers["IRONKV|LEADER"]
     of_shards = [7, b"shard2", b"map", 0]
-    handlers["IRONKV|LEADER"] = lambda *args: [*answer(*args)[:5], b"1", [], of_shards, [0, 0, 0], 0, [b"1"]]
+    rest = [b"1", [], of_shards, [0, 0, 0], 0, [b"1"]]
+    handlers["IRONKV|LEADER"] = lambda *args: [*answer(*args).value[:5], *rest]
     with mock.patch.object(MappedShards, "_on_report") as on_report:
         tracker = VirtualProxy(cluster, nodes=OF_COMMAND_LINE).proxy.shards.first.tracker
         cluster.advance(1_000)
@@ -157,7 +158,7 @@ def test_a_member_that_restarts_is_not_called_a_stranger(cluster: Cluster) -> No
     node = cluster.nodes["node3"]
     node.load_again()
     node.group.machine.membership = StateMachine().membership  # as before its snapshot is loaded
-    cluster.advance(200)
+    cluster.advance(1_200)
     assert "7002: is still loading" in tracker.problems()
     assert "node3" not in tracker.nodes()
 
@@ -196,5 +197,5 @@ def test_a_node_that_does_not_know_its_cluster_yet_names_the_members(cluster: Cl
     answer = handlers["IRONKV|LEADER"]
     no_map = [0, b"", b"", 1]
     without_id = [b"0", [], no_map, [0, 0, 0], 0, [b"0"]]
-    handlers["IRONKV|LEADER"] = lambda *args: [0, b"", *answer(*args)[2:5], *without_id]  # type: ignore[index]
+    handlers["IRONKV|LEADER"] = lambda *args: [0, b"", *answer(*args).value[2:5], *without_id]
     assert VirtualProxy(cluster).client().ask("INCR n") == [1]

@@ -53,7 +53,7 @@ def test_nodes_that_are_too_old_get_no_write_until_they_are_upgraded(served):
     handlers = [node.server.loop.handlers for node in served.cluster.nodes.values()]
     answers = [each["IRONKV|LEADER"] for each in handlers]
     for each, answer in zip(handlers, answers, strict=True):
-        each["IRONKV|LEADER"] = lambda *args, answer=answer: answer(*args)[:10]
+        each["IRONKV|LEADER"] = lambda *args, answer=answer: answer(*args).value[:10]
     served.cluster.advance(500)
     app = served.client().send("INCR n")
     served.cluster.advance(1_000)

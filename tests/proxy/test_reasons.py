@@ -170,7 +170,7 @@ def test_a_redis_at_the_address_of_a_node_does_not_reveal_the_session(
 
     assert proxy.client().ask("INCR n") == [1]
     cluster.nodes["node1"].server.loop.handlers["IRONKV|LEADER"] = like_redis
-    cluster.advance(500)
+    cluster.advance(1_500)
     shard = proxy.proxy.shards.first
     assert "unknown command 'IRONKV'" in shard.tracker.problems()
     assert shard.session.id.decode() not in shard.tracker.problems()

@@ -38,6 +38,7 @@ def test_the_next_leader_sends_what_the_last_one_has_not(proxy: VirtualProxy, ap
     app.ask("SUBSCRIBE a __keyspace@0__:k", "PSUBSCRIBE a* b?", "SSUBSCRIBE a")
     proxy.client().ask("PUBLISH a 1")
     publish_unheard(proxy, "PUBLISH a 2", "SET k v", "SPUBLISH a 3", "PUBLISH b no", "PUBLISH bb 4")
+    proxy.cluster.advance(50)  # followers without clients apply the entries with the next heartbeat
     proxy.cluster.nodes["node1"].client().ask("PUBLISH ab direct")
     proxy.fail_over()
     assert texts(app) == [b"1", b"1", b"2", b"2", b"set", b"3", b"4", b"direct"]

@@ -23,7 +23,7 @@ def answer_as_stranger(cluster: Cluster, name: str, cluster_id: bytes = b"1") ->
     answer = handlers["IRONKV|LEADER"]
 
     def as_a_stranger(*args: Any) -> list[object]:
-        _, _, node, address, members, known, *rest, _ = answer(*args)
+        _, _, node, address, members, known, *rest, _ = answer(*args).value
         rest.append([b"1", known])
         return [99, node, node, address, [] if cluster_id == b"0" else members, cluster_id, *rest]
 
