@@ -117,6 +117,8 @@ class RaftCore:
         # The time spent loading the state counts toward the election timeout. But always leave an existing
         # leader enough time to contact this node.
         self._deadline = max(since + self._draw_timeout(), now + CALL_HEARTBEATS * config.heartbeat_ms)
+        self._stands_at = inf
+        """Value of `_deadline` when this node last decided to stand in place of another follower."""
         self._stickiness = LeaderStickiness(self._timeout, hard.term, since)
         self._terms = TermLimit(self._timeout, hard.term, now)
         self._follower = Follower(self._me, self._log, self._members, self._hard, self._outbox)
@@ -586,7 +588,7 @@ class RaftCore:
 
     def ready(self, now: float) -> Ready | None:
         """Return the next work for the driver, or None. Call it after each event, and while `has_more`."""
-        hurry_at = inf
+        hurry_at = self._deadline if self._deadline == self._stands_at else inf
         if self._lead is not None:
             self._lead.flush(now)
             hurry_at = self._lead.spares.hurry_at
@@ -832,6 +834,7 @@ class RaftCore:
             self._election.withdraw()
         if self._should_stand_for(message):
             self._deadline = min(self._deadline, max(now, self._stickiness.heard + EARLIEST * self._timeout))
+            self._stands_at = self._deadline
         term = message.term if granted else self._hard.term
         self._outbox.append(PreVoteReply(self._me, message.sender, term, granted, self._hard.recovering))
 

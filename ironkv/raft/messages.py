@@ -238,7 +238,10 @@ class Ready(Value, frozen=True):
     """Committed entries in order, without gaps, each returned exactly once."""
     reads: tuple[ReadGrant, ...]
     hurry_at: float
-    """Time in ms at which to call `RaftCore.hurry`, unless a later `Ready` changes it. It may be infinite."""
+    """Time in ms at which to call `RaftCore.hurry` on a leader, and `tick` on any other node.
+
+    A later `Ready` may change it, and it may be infinite. It is too soon for the next regular call of `tick`.
+    """
 
 
 class Role(IntEnum):

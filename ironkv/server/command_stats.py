@@ -164,10 +164,12 @@ class CommandStats:
             if database.keyspace.for_others:
                 return handler(database, args, now_ms)
             keyspace = self._keyspace  # it is not applying while a write runs on a draft
-            is_first = keyspace.applied_index != self._announced and keyspace.applying
-            if is_first and not (self._group.loading or _is_quick(command, args)):
-                self._announced = keyspace.applied_index
-                self._group.driver.announce_commit()
+            if keyspace.applied_index != self._announced and keyspace.applying and not self._group.loading:
+                if _is_quick(command, args):
+                    self._group.driver.announce_commit_to_clients()
+                else:
+                    self._announced = keyspace.applied_index
+                    self._group.driver.announce_commit()
             timed_ns = self._timed_ns
             began = clock.stopwatch_ns()
             try:

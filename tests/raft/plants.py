@@ -20,8 +20,8 @@ PLANTS = (
     Plant(
         "a late commit does not reach the spare",
         "replication/driver.py",
-        "        self.core.hurry()\n",
-        "",
+        "            self.core.hurry()\n",
+        "            pass\n",
         ("tests/replication/test_spare_follower.py",),
     ),
     Plant(

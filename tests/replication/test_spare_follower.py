@@ -110,6 +110,27 @@ def test_a_large_write_reaches_all_followers_at_once(cluster):
     assert missing(cluster, "node3") == 0
 
 
+def test_a_follower_with_clients_applies_a_pop_at_once(cluster):
+    writer = cluster.leader().client()
+    writer.ask("RPUSH jobs a b")
+    cluster.nodes["node3"].client()
+    cluster.advance(200)
+    assert writer.ask("BLPOP jobs 0") == [[b"jobs", b"a"]]
+    assert cluster.nodes["node3"].group.machine.applied == cluster.leader().core.last_index
+
+
+@pytest.mark.parametrize("timeout_ms", [320, 350, 380])
+def test_the_other_follower_stands_as_soon_as_the_spare_times_out(cluster, timeout_ms):
+    leader = cluster.leader()
+    assert leader.client().ask("SET k 1") == [b"OK"]
+    now_ms = leader.scheduler.monotonic_ms()
+    cluster.cut |= {pair for name in ("node2", "node3") for pair in (("node1", name), (name, "node1"))}
+    cluster.nodes["node3"].core._deadline = now_ms + timeout_ms
+    cluster.nodes["node2"].core._deadline = now_ms + 600
+    cluster.advance(timeout_ms + 5)
+    assert cluster.nodes["node2"].group.leading
+
+
 def test_an_entry_that_the_spare_lacks_survives_the_leader(cluster):
     assert cluster.leader().client().ask("SET k 1") == [b"OK"]
     assert missing(cluster, "node3") == 1
