@@ -111,6 +111,8 @@ class RaftCore:
         """Last term that this node started because a leader transferred leadership to it."""
         self.blockers: list[str] = []
         """Voters that this node's entries did not reach, if it has stepped down for that reason."""
+        self._last_confirmed = 0
+        """Last confirmed round when this node last ceased to lead."""
         self._lead: Leader | None = None
         self.reads_alone = False
         """Whether this node grants reads although it is only a candidate (see `commit_alone`)."""
@@ -252,8 +254,8 @@ class RaftCore:
         return self._lead.rounds.number + 1
 
     def has_confirmed(self, number: int) -> bool:
-        """Return whether a majority has answered a round of the term that this node leads. True for 0."""
-        return not number or (self._lead is not None and self._lead.rounds.confirmed >= number)
+        """Return whether a majority has answered a round of the last term that this node has led."""
+        return number <= (self._last_confirmed if self._lead is None else self._lead.rounds.confirmed)
 
     def has_valid_lease(self, now: float) -> bool:
         """Return whether the lease holds, so that a read at `commit` needs no ReadIndex round."""
@@ -697,6 +699,7 @@ class RaftCore:
             self._follower.begin()
         if self._lead is not None:
             self._lead.fail_reads()
+            self._last_confirmed = self._lead.rounds.confirmed
             self._lead = None
             self._deadline = now + self._draw_timeout()
         if leader != self.leader:

@@ -137,6 +137,7 @@ class Blocking(Feature, Observer):
         finds_nothing = self._finds_nothing(waiter)
         if finds_nothing and not self.server.writes.noops.is_confirmed(client):
             waiter.unconfirmed_round = self.group.driver.core.next_round
+            waiter.term = self.group.driver.core.term
         client.written_name = args[0]
         args[0] = command.wire_name
         self._block(waiter, max_ms, try_it=not finds_nothing)
@@ -474,7 +475,11 @@ class Blocking(Feature, Observer):
     def _give_up(self) -> None:
         """Unblock all clients with an error. An attempt in progress can still succeed if it commits."""
         for waiter in self._waiters_of(self.queues):
-            waiter.interrupt(STEPPED_DOWN)
+            if self.group.leading or self.group.driver.core.has_confirmed(waiter.unconfirmed_round):
+                waiter.interrupt(STEPPED_DOWN)
+            else:  # this node may have been replaced before the request came, or because of the request
+                self.server.writes.noops.on_failed_round.current(waiter.client, waiter.term)
+                waiter.interrupt(_SENT_BACK)
 
     def _give_up_if_removed(self) -> None:
         """Unblock the clients of a follower that was removed, because it gets no further entries."""
