@@ -76,6 +76,7 @@ def test_large_job_returns_if_its_worker_dies_while_it_reads(site, kilobytes):
     worker = site.worker()
     worker.end.pause_reading()
     worker.send("BLPOP jobs 0")
+    site.cluster.advance(50)  # until the followers have applied the pop
     assert held(site) == [1, 1, 1]
     worker.reset()
     assert site.jobs() == [job]

@@ -133,6 +133,7 @@ def test_the_log_has_plain_deletions_instead_of_dd(
     monkeypatch.setattr(drop, "KEYS_PER_DEL", 2)
     client.ask(CREATE, "HSET d:bad n x")
     fill(client, 3)
+    cluster.advance(50)
     cluster.automatic_disk = False
     client.ask("FT.DROP i")
     (batch,) = client.node.proposals.in_flight.batches
