@@ -30,8 +30,11 @@ BASELINE_GROWTH_MAX: Final = 32
 """Factor by which failed trials may lengthen the baseline. Each such trial costs a few late commits."""
 TRIAL_MS: Final = 30_000.0
 """Time in ms after which a trial ends anyway, because the load may have changed since the baseline."""
-RISE_MAX: Final = 1.15
-"""Factor by which a spare may raise the 95th and the 99th percentile of the commits' times."""
+RISE_MAX: Final = 1.05
+"""Factor by which a spare may raise the 95th and the 99th percentile of the commits' times.
+
+The real rise can be a tenth more, because a baseline is a small sample, and a trial takes time to fail.
+"""
 MEDIAN_RISE_MAX: Final = 1.5
 """The same for the median, which a few slow commits in the baseline do not lift.
 

@@ -32,7 +32,7 @@ def run(disk_ms):
     return spared / COMMITS, own / other
 
 
-@pytest.mark.parametrize("sigma", [0.0, 0.05, 0.1])
+@pytest.mark.parametrize("sigma", [0.0, 0.02, 0.05])
 def test_steady_disks_have_a_spare_nearly_all_the_time(sigma):
     random = Random(1)
     share, ratio = run(lambda: 2 * random.lognormvariate(0, sigma))
@@ -47,7 +47,7 @@ def test_a_machine_that_delays_all_nodes_alike_keeps_its_spare():
     assert share > 0.75
 
 
-@pytest.mark.parametrize("sigma", [0.15, 0.2, 0.3, 0.5, 1.0])
+@pytest.mark.parametrize("sigma", [0.1, 0.15, 0.2, 0.3, 0.5, 1.0])
 def test_jitter_raises_the_p99_by_at_most_a_fifth(sigma):
     random = Random(1)
     _, ratio = run(lambda: 2 * random.lognormvariate(0, sigma))
@@ -87,6 +87,6 @@ def test_a_limit_from_an_earlier_load_expires():
     times.record(30.0, 0.0)
     times.record(30.0, 0.0)
     times.record(1.0, TRIAL_MS - 1)
-    assert times.limit_ms == pytest.approx(34.5)
+    assert times.limit_ms == pytest.approx(31.5)
     times.record(1.0, TRIAL_MS)
     assert times.limit_ms == inf
