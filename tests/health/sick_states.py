@@ -15,7 +15,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import NamedTuple
 
-from ironkv.admin.client.connection import ErrorReply, Reply
+from ironkv.admin.client.connection import Client, ErrorReply, Reply
 from ironkv.admin.local.cluster import Sections
 from ironkv.cli.__main__ import main
 from ironkv.testing import Cluster, Node, ShardedCluster, wait_for
@@ -111,6 +111,9 @@ def exception_in_a_proxy(directory: Path) -> Iterator[Node]:
     planted = PlantedExceptions(directory, "ironkv.proxy.core.ProxyCore._notice_outages")
     with Cluster(parent=directory, settings=SETTINGS, environment=planted.environment) as cluster:
         proxy = cluster.proxy()
+        # The proxy listens before its first tick, and an exception in that tick would end its start.
+        with Client("127.0.0.1", proxy.port) as client:
+            client.call("PING")
         planted.raise_once("_notice_outages", proxy.child.pid)
         yield cluster.nodes[0]
         proxy.child.terminate()
