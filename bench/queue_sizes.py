@@ -65,13 +65,17 @@ class _Operations:
     def leave_after_pop(self, queue: str) -> None:
         """Send BRPOP and close the connection, until a job has been popped and returned."""
         before = self._returns()
-        while self._returns() == before:
+
+        def is_returned() -> bool:
             with socket.create_connection(("127.0.0.1", self._port)) as worker:
                 worker.sendall(b"PING\r\n")
                 worker.recv(100)
                 worker.sendall(encode([b"BRPOP", queue.encode(), b"0"]))
                 time.sleep(0.0002)  # a client that leaves even sooner gets no pop
             time.sleep(0.02)
+            return self._returns() != before
+
+        wait_for(is_returned, "a popped job has returned", 60, pause=0.0)
 
     def _returns(self) -> str | None:
         return info(self._client.call("INFO", "commandstats")).get("cmdstat_ironkv|session-return")

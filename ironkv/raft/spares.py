@@ -36,9 +36,9 @@ RISE_MAX: Final = 1.05
 The real rise can be a tenth more, because a baseline is a small sample, and a trial takes time to fail.
 """
 MEDIAN_RISE_MAX: Final = 1.5
-"""The same for the median, which a few slow commits in the baseline do not lift.
+"""Factor by which a spare may raise the median. A few slow commits in the baseline do not change the median.
 
-It has more room, because all commits become slower when the machine gets busy.
+This factor is larger than `RISE_MAX`, because all commits become slower when the machine gets busy.
 """
 MEDIAN_STEP: Final = 8
 """Units of credit by which a commit counts for the median, so that 50 slow ones in a row end a trial."""
