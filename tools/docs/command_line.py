@@ -5,7 +5,8 @@ It does not use argparse's own formatting, which differs between versions of Pyt
 
 import argparse
 import textwrap
-from collections.abc import Iterable, Iterator
+from collections import Counter
+from collections.abc import Container, Iterable, Iterator, Mapping
 
 from ironkv import exit_status
 from ironkv.cli.parser import GROUPS, build_parser
@@ -14,14 +15,44 @@ from tools.docs.markdown import code, escaped, table
 HEAD = """\
 # Command line
 
-The program `ironkv` contains the server, the proxy and all tools. Every command accepts `--help` and
-`--version`, and `-` in place of a file name means standard input or standard output. The programs
-`ironkv-server`, `ironkv-dump` and `ironkv-compact` are aliases for `ironkv serve`, `ironkv dump` and
-`ironkv compact`."""
+The program `ironkv` contains the server, the proxy and all tools. Every command accepts `--version` and
+`--help`, which often has more examples than this page. `-` in place of a file name means standard input or
+standard output. The programs `ironkv-server`, `ironkv-dump` and `ironkv-compact` are aliases for
+`ironkv serve`, `ironkv dump` and `ironkv compact`."""
 CONNECTION = "connection"
 """Title of the argument group that all commands which talk to a node share."""
 COMMON = frozenset({"print the result as JSON", "do not ask for confirmation", "do not show progress"})
 """Help of the options that many commands have. The page explains them once, and each synopsis names them."""
+REPEATED = 3
+"""Number of commands with the same option from which the page explains that option only once."""
+SHORT_HELP = 60
+"""Characters up to which an option's help is repeated anyway, because a link would be no shorter."""
+
+GUIDES = {
+    "proxy": "[The proxy](proxy.md)",
+    "init": "[Run in production](production.md#start-the-cluster)",
+    "install": "[Run in production](production.md#start-the-cluster)",
+    "queues": "[Look at the jobs](jobs.md)",
+    "shards": "[Shards](../ironkv/modules/shards/README.md)",
+    "backup": "[Take a backup](backup.md#take-a-backup)",
+    "archive": "[Back up continuously](backup.md#back-up-continuously)",
+    "migrate": "[Migrate from Redis](migration.md)",
+    "verify": "[Offline tools](offline-tools.md#verify-data-directories)",
+}
+"""Commands whose examples are in a guide. The page links to the guide instead of repeating them."""
+PROCEDURES = {
+    "archive accept": "[Copies of the disks](backup.md#copies-of-the-disks)",
+    "restore": "[Back up and restore](backup.md#restore-a-backup), and for shards "
+    "[their own guide](../ironkv/modules/shards/README.md#back-up-and-restore)",
+    "dump": "[Offline tools](offline-tools.md#inspect-a-data-directory)",
+    "recover": "[When a majority is lost for good](repair.md#when-a-majority-is-lost-for-good)",
+    "skip": "[When one entry stops every node](repair.md#when-one-entry-stops-every-node)",
+    "relocate": "[Change all addresses](members.md#change-all-addresses)",
+}
+"""Commands whose help retells a guide. Of that text, the page keeps only what it says of the exit status."""
+
+type Option = tuple[str, str | None]
+"""An option as it is typed, and its help."""
 
 ENVIRONMENT = """\
 ## Connection from the environment
@@ -72,17 +103,23 @@ def text() -> str:
     program = build_parser()
     commands = _subcommands(program)
     common = {action.help: action for action in _actions(program) if action.help in COMMON}
+    connection = _connection(commands["status"])
+    repeated = _repeated(program, connection)
+    sections = {
+        "[common options](#common-options)": repeated.keys(),
+        "[connection options](#connection-options)": {_option(action) for action in connection},
+    }
     rows = [(f"[`{e.name}`](#ironkv-{e.name})", e.summary) for group in GROUPS.values() for e in group]
     parts = [
         HEAD,
         table(("command", "purpose"), rows),
         "## Common options",
-        "A command accepts each of these options if the option appears in the command's synopsis.",
-        _options(common.values()),
+        "A command accepts each of these options if the option appears in the command's synopsis or table.",
+        _options([*common.values(), *repeated.values()]),
         "## Connection options",
         "Commands with `[CONNECTION]` in their synopsis connect to a running node. They accept these "
         "options, which work as in redis-cli.",
-        _options(_connection(commands["status"])),
+        _options(connection),
         ENVIRONMENT,
         "## Exit statuses",
         "All commands use the same exit statuses, which follow `sysexits.h`. The systemd unit does not "
@@ -91,19 +128,17 @@ def text() -> str:
         table(("status", "meaning"), ((str(status), why) for status, why in exit_status.MEANINGS.items())),
     ]
     for name, parser in commands.items():
-        parts += _command(["ironkv", name], parser)
+        parts += _command(["ironkv", name], parser, sections)
     return "\n\n".join(parts)
 
 
-def _command(words: list[str], parser: argparse.ArgumentParser) -> Iterator[str]:
+def _command(
+    words: list[str], parser: argparse.ArgumentParser, sections: Mapping[str, Container[Option]]
+) -> Iterator[str]:
+    """Yield the section of a command. `sections` has the options that other sections explain, by link."""
     shared = _connection(parser)
     nested = _subcommands(parser)
-    skipped = (argparse._HelpAction, argparse._VersionAction, argparse._SubParsersAction)
-    own = [
-        action
-        for action in parser._actions
-        if action not in shared and not isinstance(action, skipped) and action.help != argparse.SUPPRESS
-    ]
+    own = [action for action in parser._actions if action not in shared and _is_listed(action)]
     explained = [action for action in own if action.help not in COMMON]
     usage = [*words, *(_synopsis(each) for each in own if each.required or not each.option_strings)]
     usage += ["[COMMAND]"] * bool(nested) + ["[CONNECTION]"] * bool(shared)
@@ -113,10 +148,49 @@ def _command(words: list[str], parser: argparse.ArgumentParser) -> Iterator[str]
     yield from _paragraphs(parser.description)
     yield code(" ".join(usage), "text")
     if explained:
-        yield _options(explained)
-    yield from _paragraphs(parser.epilog)
+        yield _own_options(explained, sections)
+    yield from _epilog(" ".join(words[1:]), parser.epilog or "")
     for name, each in nested.items():
-        yield from _command([*words, name], each)
+        yield from _command([*words, name], each, sections)
+
+
+def _epilog(command: str, help_text: str) -> Iterator[str]:
+    """Yield the end of a command's help, with a link in place of the paragraphs that a guide has."""
+    paragraphs = help_text.strip().split("\n\n")
+    if command in PROCEDURES:
+        paragraphs = [each for each in paragraphs if "exit status" in each]
+    elif command in GUIDES:
+        paragraphs = [each for each in paragraphs if not each.startswith("example")]
+    yield from _paragraphs("\n\n".join(paragraphs))
+    if guide := (GUIDES | PROCEDURES).get(command):
+        yield f"See {guide}."
+
+
+def _is_listed(action: argparse.Action) -> bool:
+    skipped = (argparse._HelpAction, argparse._VersionAction, argparse._SubParsersAction)
+    return not isinstance(action, skipped) and action.help != argparse.SUPPRESS
+
+
+def _option(action: argparse.Action) -> Option:
+    return _synopsis(action), action.help
+
+
+def _repeated(
+    program: argparse.ArgumentParser, connection: Iterable[argparse.Action]
+) -> dict[Option, argparse.Action]:
+    """Return the options with a long help that several commands have, except for those of the connection."""
+    of_connection = {_option(action) for action in connection}
+    actions = [
+        action
+        for action in _actions(program)
+        if action.option_strings and _is_listed(action) and len(action.help or "") > SHORT_HELP
+    ]
+    counts = Counter(map(_option, actions))
+    return {
+        option: action
+        for action in actions
+        if counts[option := _option(action)] >= REPEATED and option not in of_connection
+    }
 
 
 def _subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
@@ -135,8 +209,23 @@ def _connection(parser: argparse.ArgumentParser) -> list[argparse.Action]:
 
 
 def _options(actions: Iterable[argparse.Action]) -> str:
-    rows = ((f"`{_synopsis(action)}`", escaped((action.help or "") % vars(action))) for action in actions)
+    return table(("argument", "meaning"), map(_row, actions))
+
+
+def _own_options(actions: list[argparse.Action], sections: Mapping[str, Container[Option]]) -> str:
+    """Return a command's table, which ends with one row for the options of each other section.
+
+    That row has every spelling, because tests/stability/test_names.py reads the options from the tables.
+    """
+    rows = [_row(each) for each in actions if not any(_option(each) in known for known in sections.values())]
+    for link, known in sections.items():
+        if names := [name for each in actions if _option(each) in known for name in each.option_strings]:
+            rows.append((f"`{', '.join(names)}`", f"see {link}"))
     return table(("argument", "meaning"), rows)
+
+
+def _row(action: argparse.Action) -> tuple[str, str]:
+    return f"`{_synopsis(action)}`", escaped((action.help or "") % vars(action))
 
 
 def _synopsis(action: argparse.Action) -> str:

@@ -4,7 +4,7 @@ from typing import Final
 
 from ironkv.state.commands import registry  # noqa: F401  (importing fills the table)
 from ironkv.state.commands.command_info import documentation
-from ironkv.state.commands.table import UNSUPPORTED, Command, Route, every
+from ironkv.state.commands.table import UNSUPPORTED, Command, every
 from tools.docs import markdown
 
 ABSENT: Final = {
@@ -59,6 +59,7 @@ DIFFERING: Final = {
     "CLIENT HELP, MODULE HELP": "lists the subcommands that IronKV has",
     "COMMAND DOCS": "summaries and names of arguments differ, and there is no `history`",
     "ACL SAVE": "in a cluster, writes the ACL files of all nodes, fails if one is down, and cannot run in a transaction",
+    "ACL LOAD": "is refused. [Edit the ACL files, and restart the nodes](security.md#users-from-a-file) instead",
     "CONFIG GET": "only the parameters that IronKV has",
     "HGETALL, HKEYS, HVALS": "if a small hash has fields with a TTL, the order of the fields differs from Redis",
     "LSET": "an index that needs more than 32 bits is out of range, where Redis truncates it",
@@ -133,14 +134,15 @@ recorded replies of Redis. Search (`FT.*`) and shards (`SHARDS`) are [experiment
 The state *done* means that replies, errors and keyspace events are the same as in Redis 8.4, the version that IronKV reports. We test that against a
 real Redis 8.8. Commands that Redis 8.8 does not have follow the documentation of Redis 8.10 or Valkey. One exception applies to all writes:
 if both the arguments and the key are wrong, IronKV reports the error in the arguments.
-
-The *route* says where a command runs:
-
-- *log*: the command is written to the replicated log, and every node applies it.
-- *read*: the command reads the replicated data. Reads are linearizable.
-- *node*: the node that receives the command runs it.
+The table shows the arguments only for commands that differ or are IronKV's own. For the others, see [Redis's reference](https://redis.io/commands/), or send COMMAND DOCS.
 
 """
+
+INTERNAL: Final = ("IRONKV ", "RAFT CHALLENGE", "RAFT JOIN")
+"""Beginnings of the commands that only IronKV's programs send. The page just names them."""
+
+LONG_NOTE: Final = 60
+"""Characters above which a note is printed once, and further commands with that note refer to the first."""
 
 
 def _spread(groups: dict[str, str]) -> dict[str, str]:
@@ -160,26 +162,40 @@ def text() -> str:
     rows = {_shown(row): row for row in every()}
     unknown = [name for name in differing if name not in rows]
     assert not unknown, f"no such commands: {unknown}"
-    where = {Route.LOCAL: "node", Route.READ: "read", Route.WRITE: "log"}
     lines = []
+    internal = []
+    first_with_note: dict[str, str] = {}
     for name, row in sorted(rows.items()):
         if row.subcommands:
+            continue
+        if name.startswith(INTERNAL):
+            internal.append(name)
             continue
         state = "IronKV's own" if name.startswith(OF_OUR_OWN) else "differs" if name in differing else "done"
         docs = documentation()[row.name]
         note = differing.get(name, docs["summary"] if state == "IronKV's own" else "")
-        arguments = docs.get("syntax", "").replace("|", "\\|")
-        lines.append(
-            f"| {name}{' ' if arguments else ''}{_code(arguments)} | {state} | {where[row.route]} | {note} |"
-        )
+        if len(note) > LONG_NOTE and (first := first_with_note.setdefault(note, name)) != name:
+            note = f"as for {first}"
+        arguments = "" if state == "done" else docs.get("syntax", "").replace("|", "\\|")
+        lines.append(f"| {name}{' ' if arguments else ''}{_code(arguments)} | {state} | {note} |")
     done, differs = (sum(f"| {state} |" in line for line in lines) for state in ("done", "differs"))
     missing = absent()
     summary = (
         f"{done} commands are done, {differs} differ as described in their notes, "
         f"and {len(missing)} are [absent](#absent-commands)"
     )
-    table = "| command | state | route | notes |\n|---|---|---|---|\n" + "\n".join(lines)
-    return f"{HEAD}{summary}.\n\n{table}\n\n## Absent commands\n\n{_by_reason(missing)}\n"
+    table = "| command | state | notes |\n|---|---|---|\n" + "\n".join(lines)
+    parts = [
+        f"{HEAD}{summary}.",
+        table,
+        "## Internal commands",
+        "IronKV's nodes, proxies and tools send these commands to each other, and "
+        "[a minor version may change them](upgrade.md#what-is-stable). COMMAND DOCS describes each one.",
+        f"{', '.join(internal)}.",
+        "## Absent commands",
+        _by_reason(missing),
+    ]
+    return "\n\n".join(parts) + "\n"
 
 
 def absent() -> dict[str, str]:
@@ -202,7 +218,7 @@ def _code(arguments: str) -> str:
     return f"`{arguments}`" if arguments else ""
 
 
-OF_OUR_OWN: Final = ("CHANGEFEED", "IRONKV", "RAFT", "SHARDS")
+OF_OUR_OWN: Final = ("CHANGEFEED", "RAFT", "SHARDS")
 
 if __name__ == "__main__":
     print(text(), end="")

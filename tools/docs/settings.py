@@ -21,7 +21,7 @@ The same text is available as [a TOML file](../config/default.toml).
 A setting [belongs to the cluster](configure.md#change-a-setting-while-a-node-runs) if its entry says so,
 and otherwise to each node.
 
-Sizes are bytes, or text such as `"512mb"`. As in redis.conf, `mb` is a multiple of 1024, and `m` of 1000.
+Sizes are bytes, or [text such as `"512mb"`](configure.md#how-values-and-files-are-read).
 """
 
 
