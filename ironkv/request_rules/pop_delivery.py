@@ -20,11 +20,11 @@ balancers close every connection with a reset. So only these cases count as proo
     A Unix socket is reset, and the reply was the      Only unread bytes cause that reset.
     last thing sent.
 
-    A TCP connection is reset soon after the reply,    Its library closes with a reset only if bytes are
-    which was the last thing sent. The client is a     unread, and no relay is in between that could have
-    process on this machine, with a tested library.    passed the reply on.
-
 In every other case, the element stays taken, as in Redis.
+
+A Celery worker leaves its next job unread while it waits for a commit on another connection, which is about
+half of the time. So redis-py on this machine gets a probe even without EOF, and the rest once it has read
+that byte. If it dies before that, the first case applies.
 
 The rule covers a blocking pop that is its connection's last request (`may_return`). A pop that does not block
 may be meant to discard, and the later requests of a pipeline may rely on the pop.
@@ -32,7 +32,6 @@ may be meant to discard, and the later requests of a pipeline may rely on the po
 
 from collections.abc import Callable
 from functools import partial
-from math import inf
 from typing import Final, Protocol
 
 from ironkv.state.commands.blocking import MAY_RETURN
@@ -42,16 +41,17 @@ RELAY_S: Final = 0.05
 """Minimum seconds between a probe and the rest. A relay acknowledges the probe before it tries its client."""
 LOOK_FIRST_S: Final = 0.005
 LOOK_MAX_S: Final = 0.5
-"""Seconds between two looks at a probe. The time doubles from the first value to the second."""
+"""Seconds between two looks at a probe after EOF. The time doubles from the first value to the second."""
+LOOK_FOR_READER_S: Final = 0.001
+"""Minimum seconds between two looks at a probe that the client has to read. Timers are no finer."""
+READER_MAX_S: Final = 1.0
+"""Seconds after which a client gets the rest although it has not read its probe. A failover takes less."""
 RESET_WITHIN_S: Final = 10.0
-"""Seconds after a reply in which a TCP reset counts. Later, a firewall may be answering a keepalive probe."""
+"""Seconds for which a long reply may still return if it is unread in a Unix socket."""
 LONG_REPLY_BYTES: Final = 16 << 10
 """Size from which a reply may wait in the buffers of this machine until its client reads."""
-PROGRAM_OF_LIBRARY: Final = frozendict({b"redis-py": "python"})
-"""The program that runs each library which is tested to close normally, by its CLIENT SETINFO name."""
-
-type ConfirmProgram = Callable[[str, Callable[[], None]], None]
-"""Calls the function later if the client is a process of this program, on this machine, and no relay."""
+LATE_READER: Final = b"redis-py"
+"""CLIENT SETINFO name of the library whose workers leave replies unread. Others would only lose time."""
 
 
 def may_return(command: Command | None, *, is_last_request: bool, wants_reply: bool) -> bool:
@@ -93,22 +93,30 @@ class PopReceiver(Protocol):
     def has_unsent_output(self) -> bool:
         """Return whether the end of the output has certainly not left this machine."""
 
+    def unread_by_peer(self) -> int | None:
+        """Return the bytes that wait in the client's socket; None unless that is a local TCP socket."""
+
     def end_probe(self, rest: bytes) -> None:
-        """Send the output that `PopDelivery.outgoing` has held back. The connection may be closed now."""
+        """Pass the output that was held back through `PopDelivery.outgoing` again, and send the result.
+
+        Unless that begins another probe, the connection may be closed now.
+        """
 
 
 class PopDelivery:
     """Follows the reply to one connection's latest pop, until the element is delivered or put back."""
 
     __slots__ = (
+        "_awaits_reader",
         "_call_later",
         "_held",
         "_is_long",
+        "_is_unix_socket",
         "_now",
         "_pop",
+        "_reads_late",
         "_receiver",
         "_sent_at",
-        "_trusts_reset_s",
         "_unsent",
     )
 
@@ -117,13 +125,22 @@ class PopDelivery:
         receiver: PopReceiver,
         now: Callable[[], float],
         call_later: Callable[[float, Callable[[], None]], object],
+        *,
+        library: bytes,
+        is_unix_socket: bool,
     ) -> None:
-        """Prepare for the pops of one connection. `now` returns seconds, and may be a coarse clock."""
+        """Prepare for the pops of one connection.
+
+        `now` returns seconds, and may be a coarse clock. `library` is the client's CLIENT SETINFO name.
+        """
         self._receiver: PopReceiver | None = receiver
         self._now = now
         self._call_later = call_later
-        self._trusts_reset_s = 0.0
-        """Seconds after a reply in which a reset proves that the reply was unread."""
+        self._is_unix_socket = is_unix_socket
+        self._reads_late = library.partition(b"(")[0] == LATE_READER and receiver.unread_by_peer() is not None
+        """Whether the client has to read a probe before it gets the rest of each reply."""
+        self._awaits_reader = False
+        """Whether the client has yet to read that probe for the present pop."""
         self._pop: TakenPop | None = None
         self._unsent = 0
         """Bytes of output up to the end of the pop's reply that have not passed `outgoing`."""
@@ -131,16 +148,6 @@ class PopDelivery:
         self._sent_at = 0.0
         self._held: list[bytes] | None = None
         """Output behind a probe; None if no probe is out."""
-
-    def examine_peer(self, library: bytes, confirm_program: ConfirmProgram, *, is_unix_socket: bool) -> None:
-        """Find out what a reset of this connection proves. `library` is the client's CLIENT SETINFO name."""
-        if is_unix_socket:
-            self._trusts_reset_s = inf
-        elif (program := PROGRAM_OF_LIBRARY.get(library.partition(b"(")[0])) is not None:
-            confirm_program(program, self._trust_prompt_reset)
-
-    def _trust_prompt_reset(self) -> None:
-        self._trusts_reset_s = RESET_WITHIN_S
 
     @property
     def is_probing(self) -> bool:
@@ -153,6 +160,7 @@ class PopDelivery:
             self.leave_taken()
         self._pop = pop
         self._unsent = unsent
+        self._awaits_reader = self._reads_late
         self._is_long = unsent >= LONG_REPLY_BYTES or pop.has_large_reply
         if not unsent:
             self.leave_taken()
@@ -171,9 +179,10 @@ class PopDelivery:
             return data
         assert self._receiver is not None
         if self._unsent > 1 and self._receiver.has_input_ended():
-            self._held = [data[1:]]
-            self._look_later(self._held, 0.0, 0.0)
-            return data[:1]
+            self._awaits_reader = False
+            return self._probe(data, self._look_for_reset)
+        if self._unsent > 1 and self._awaits_reader:
+            return self._probe(data, self._look_for_reader)
         if len(data) == self._unsent:
             self._unsent = 0
             self._sent_at = self._now()
@@ -192,6 +201,13 @@ class PopDelivery:
             if self._held is not None:
                 self._end_probe(b"".join(self._held))
 
+    def stop_awaiting_reader(self) -> None:
+        """Send the rest without waiting for the client to read, for example before a planned close."""
+        if self._awaits_reader:
+            self._awaits_reader = False
+            if self._held is not None:
+                self._end_probe(b"".join(self._held))
+
     def on_closing(self) -> None:
         """Note that either side has begun to close. If the reply was sent, a later reset proves nothing."""
         if not self._unsent:
@@ -206,7 +222,7 @@ class PopDelivery:
 
     def _is_unread_after(self, error: Exception | None) -> bool:
         """Return whether the end of the connection proves that the reply, which was written, is not read."""
-        if isinstance(error, ConnectionResetError) and self._now() - self._sent_at < self._trusts_reset_s:
+        if self._is_unix_socket and isinstance(error, ConnectionResetError):
             return True
         # After an orderly close, the kernel would still send the rest.
         return error is not None and self._receiver is not None and self._receiver.has_unsent_output()
@@ -219,11 +235,25 @@ class PopDelivery:
         if self._held is not None:
             self._end_probe(b"")
 
-    def _look_later(self, held: list[bytes], waited_s: float, delay_s: float) -> None:
-        self._call_later(delay_s, lambda: self._look(held, waited_s + delay_s))
+    def _probe(self, data: bytes, look: Callable[[list[bytes], float], None]) -> bytes:
+        """Hold back all but the first byte of `data`, and return that byte."""
+        self._held = [data[1:]]
+        self._unsent -= 1
+        self._call_later(0.0, partial(look, self._held, 0.0))
+        return data[:1]
 
-    def _look(self, held: list[bytes], waited_s: float) -> None:
-        """See what has become of the probe in front of `held`."""
+    def _look_for_reader(self, held: list[bytes], waited_s: float) -> None:
+        """See whether the client has read the probe in front of `held`."""
+        if held is not self._held or self._receiver is None:
+            return
+        if waited_s < READER_MAX_S and self._receiver.unread_by_peer():
+            delay_s = max(waited_s / 8, LOOK_FOR_READER_S)
+            self._call_later(delay_s, partial(self._look_for_reader, held, waited_s + delay_s))
+        else:
+            self.stop_awaiting_reader()
+
+    def _look_for_reset(self, held: list[bytes], waited_s: float) -> None:
+        """See whether a client that has sent EOF has accepted the probe in front of `held`."""
         if held is not self._held or self._receiver is None:
             return
         has_accepted = self._receiver.has_accepted_output()
@@ -232,13 +262,14 @@ class PopDelivery:
         elif has_accepted and waited_s >= RELAY_S:
             self.leave_taken()
         else:
-            self._look_later(held, waited_s, min(max(waited_s / 2, LOOK_FIRST_S), LOOK_MAX_S))
+            delay_s = min(max(waited_s / 2, LOOK_FIRST_S), LOOK_MAX_S)
+            self._call_later(delay_s, partial(self._look_for_reset, held, waited_s + delay_s))
 
     def _look_at_long_reply(self, pop: TakenPop) -> None:
         """Leave a long reply taken once it has left, so that no node holds it during the whole job."""
         if pop is not self._pop or self._receiver is None:
             return
-        may_be_reset = self._now() - self._sent_at < min(self._trusts_reset_s, RESET_WITHIN_S)
+        may_be_reset = self._is_unix_socket and self._now() - self._sent_at < RESET_WITHIN_S
         if may_be_reset or self._receiver.has_unsent_output():
             self._call_later(LOOK_MAX_S, partial(self._look_at_long_reply, pop))
         else:

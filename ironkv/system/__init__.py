@@ -15,7 +15,7 @@ These modules know nothing about Raft or Redis, and can be read in any order:
 - `certificates`, `x509`: reload certificates that have changed, and read their expiry dates.
 - `listening`: opens TCP ports and Unix sockets. `keepalive` sets TCP keepalive.
 - `hangup`: detects that a peer has closed a socket even if unread bytes remain, and whether the peer has
-  received all output.
+  received all output. `local_peers` tells whether a peer on this machine has also read it.
 - `threads`: aborts the work of another thread by raising an exception in it.
 - `child_python`: runs a module in a new Python process, without a fork.
 - `systemd`: notifications for the service manager.

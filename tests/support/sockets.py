@@ -6,6 +6,7 @@ from typing import Any
 
 from ironkv.system.hangup import has_accepted_output, has_hung_up, has_unsent_output, is_delivering
 from ironkv.system.keepalive import unacknowledged_s
+from ironkv.system.local_peers import unread_by_peer
 from tests.support.virtual_cluster import Socket
 
 KERNEL_BYTES = 128 << 10
@@ -126,6 +127,10 @@ class End:
             return None
         return self.is_open and self.peer.is_open
 
+    def unread_by_peer(self) -> int | None:
+        """Return what the peer has left unread, if its socket exists and is on this machine."""
+        return self.peer._unread if self.peer.is_open and self._host == "127.0.0.1" else None
+
     def pause_reading(self) -> None:
         self._is_reading = False
 
@@ -185,6 +190,7 @@ has_hung_up.register(End, End.is_hung_up)
 has_accepted_output.register(End, End.has_accepted_output)
 has_unsent_output.register(End, lambda end: end.get_write_buffer_size() > KERNEL_BYTES)
 unacknowledged_s.register(End, End.unacknowledged_s)
+unread_by_peer.register(End, End.unread_by_peer)
 is_delivering.register(End, lambda end: end.get_write_buffer_size() > 0)
 
 

@@ -45,6 +45,7 @@ from ironkv.storage.io_thread import Done
 from ironkv.system import clock
 from ironkv.system.clock import ClusterClock
 from ironkv.system.hangup import has_accepted_output, has_hung_up, has_unsent_output, is_delivering
+from ironkv.system.local_peers import unread_by_peer
 from tests.support import versions
 from tests.support.exceptions import Planted, Unexpected
 
@@ -663,6 +664,7 @@ class Transport:
 has_hung_up.register(Transport, lambda transport: transport.is_hung_up)
 has_accepted_output.register(Transport, lambda transport: not (transport.has_left or transport.aborted))
 has_unsent_output.register(Transport, lambda transport: False)
+unread_by_peer.register(Transport, lambda transport: None)
 is_delivering.register(Transport, lambda transport: transport.get_write_buffer_size() > 0)
 
 

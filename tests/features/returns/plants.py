@@ -24,8 +24,22 @@ PLANTS = (
     Plant(
         "returned pops: every reset counts as an unread reply",
         "request_rules/pop_delivery.py",
-        "        self._trusts_reset_s = 0.0\n",
-        "        self._trusts_reset_s = inf\n",
+        "if self._is_unix_socket and isinstance(error, ConnectionResetError):",
+        "if isinstance(error, ConnectionResetError):",
+        RETURNS,
+    ),
+    Plant(
+        "returned pops: a worker that does not read gets the whole reply",
+        "request_rules/pop_delivery.py",
+        "if waited_s < READER_MAX_S and self._receiver.unread_by_peer():",
+        "if False:",
+        RETURNS,
+    ),
+    Plant(
+        "returned pops: a worker that has left after its probe gets the rest",
+        "proxy/client/client_socket.py",
+        "self._transport.write(self._delivery.outgoing(rest))",
+        "self._transport.write(rest); self._delivery.leave_taken()",
         RETURNS,
     ),
     Plant(

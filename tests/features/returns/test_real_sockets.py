@@ -39,7 +39,8 @@ listen ironkv
     server proxy 127.0.0.1:{proxy_port}
 """
 WORKER = """
-import select, sys, redis
+import select, socket, sys, redis
+metrics = socket.create_server(("127.0.0.1", 0))
 url, then = sys.argv[1:]
 connection = redis.from_url(url).connection_pool.get_connection()
 if then != "wait for the first":
@@ -240,7 +241,6 @@ def worker_of_redis_py(ways: Ways, way: str, then: str) -> Iterator[Callable[[],
         def kill_after_pop() -> None:
             worker.stdin.write(b"\n")
             assert worker.stdout.readline() == b"arrived\n"
-            time.sleep(1)  # nothing shows when the search for the worker's process has ended
             worker.kill()
 
         try:

@@ -2,11 +2,10 @@
 
 import pytest
 
-from ironkv.request_rules.pop_delivery import RESET_WITHIN_S
+from ironkv.request_rules.pop_delivery import READER_MAX_S
 from ironkv.state.tables import sessions
 from ironkv.state.tables.sessions import KEPT_MS
-from ironkv.system.peer_processes import PeerProcesses
-from tests.features.returns.workers import Site
+from tests.features.returns.workers import Site, Worker
 
 pytestmark = pytest.mark.extended
 
@@ -197,32 +196,80 @@ def test_client_that_half_closes_gets_its_element(site):
 def test_reset_after_the_reply_proves_nothing_if_a_relay_may_be_in_between(site, library):
     worker = site.worker(*[f"CLIENT SETINFO lib-name {library}"] * bool(library))
     for job in b"a", b"b":
-        assert worker.send("BLPOP jobs 0").take() == [[b"jobs", job]]
+        worker.send("BLPOP jobs 0")
+        site.cluster.advance(100)
+        assert worker.take() == [[b"jobs", job]]
     worker.reset()
     assert site.jobs() == [b"c"]
 
 
-@pytest.mark.sweep
-@pytest.mark.parametrize(
-    ("library", "then", "returns"),
-    [
-        ("redis-py", None, True),
-        ("redis-py(celery)", None, True),
-        ("jedis", None, False),
-        ("redis-py", lambda site, worker: worker.send("PING"), False),
-        ("redis-py", lambda site, worker: worker.half_close(), False),
-        ("redis-py", lambda site, worker: site.cluster.advance(1000 * RESET_WITHIN_S + 200), False),
-    ],
-    ids=["tested", "with a suffix", "untested", "next request", "EOF", "late"],
-)
-def test_reset_by_a_process_on_this_machine(site, monkeypatch, library, then, returns):
-    monkeypatch.setattr(PeerProcesses, "ask", lambda self, transport, program, confirm: confirm())
-    worker = site.worker(f"CLIENT SETINFO lib-name {library}").send("BLPOP jobs 0")
+def busy_worker(site: Site, library: str = "redis-py") -> Worker:
+    """Return a worker that has asked for a job, and does not read its socket."""
+    worker = site.worker(f"CLIENT SETINFO lib-name {library}")
+    worker.end.pause_reading()
+    worker.send("BLPOP jobs 0")
     site.worker().send("INCR other")  # it must not get the lane of the pop
-    if then is not None:
-        then(site, worker)
+    return worker
+
+
+def read_on(site: Site, worker: Worker) -> list:
+    worker.end.resume_reading()
+    site.cluster.advance(100)
+    return worker.take()
+
+
+@pytest.mark.parametrize("library", ["redis-py", "redis-py(celery)"])
+@pytest.mark.parametrize("end", ["close", "reset"])
+def test_job_returns_if_redis_py_on_this_machine_leaves_without_reading(site, library, end):
+    getattr(busy_worker(site, library), end)()
+    assert site.jobs() == JOBS
+
+
+@pytest.mark.parametrize("end", ["close", "reset"])
+def test_job_returns_if_redis_py_leaves_between_its_probe_and_the_rest(site, end):
+    worker = busy_worker(site)
+    worker.end.resume_reading()
+    site.cluster.settle()
+    assert worker.received == b"*"
+    getattr(worker, end)()
+    assert site.jobs() == JOBS
+
+
+@pytest.mark.parametrize("half_closes", [False, True])
+def test_redis_py_that_reads_late_gets_its_job_and_keeps_it(site, half_closes):
+    worker = busy_worker(site)
+    if half_closes:
+        worker.half_close()
+    assert read_on(site, worker) == [[b"jobs", b"a"]]
     worker.reset()
-    assert site.jobs() == JOBS[0 if returns else 1 :]
+    assert site.jobs() == JOBS[1:]
+
+
+def test_next_reply_stays_behind_a_job_that_is_held_back(site):
+    worker = busy_worker(site).send("ECHO next")
+    assert read_on(site, worker) == [[b"jobs", b"a"], b"next"]
+
+
+def test_message_stays_behind_a_job_that_is_held_back(site):
+    worker = site.worker("HELLO 3", "CLIENT SETINFO lib-name redis-py", "SUBSCRIBE news")
+    worker.end.pause_reading()
+    worker.send("BLPOP jobs 0")
+    site.cluster.advance(100)
+    site.ask("PUBLISH news hello")
+    site.cluster.advance(100)
+    assert read_on(site, worker) == [[b"jobs", b"a"], [b"message", b"news", b"hello"]]
+
+
+@pytest.mark.parametrize("reason", ["another library", "too long", "planned close"])
+def test_whole_job_is_sent_to_a_worker_that_does_not_read(site, reason):
+    worker = busy_worker(site, "jedis" if reason == "another library" else "redis-py")
+    if reason == "too long":
+        site.cluster.advance(1200 * READER_MAX_S)
+    elif reason == "planned close":
+        worker.theirs.protocol.close()
+    assert worker.theirs.get_write_buffer_size() == len(b"*2\r\n$4\r\njobs\r\n$1\r\na\r\n")
+    worker.reset()
+    assert site.jobs() == JOBS[1:]
 
 
 @pytest.mark.sweep

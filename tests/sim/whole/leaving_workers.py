@@ -1,7 +1,7 @@
 """Workers that take unique jobs with blocking pops, and leave at any moment (`request_rules.pop_delivery`).
 
-A worker closes its socket, resets it, half-closes it and reads on, or reads a job and then resets it. These
-are the checks:
+A worker closes its socket, resets it, half-closes it and reads on, or reads a job and then resets it. Some
+call themselves redis-py, and leave each reply unread for a while. These are the checks:
 
     - No job reaches two workers, or reaches a worker and is still in its queue.
     - A job is missing only if its whole reply was written to a worker, or if the worker's proxy or node has
@@ -67,6 +67,7 @@ class LeavingWorkers:
         self.proxies = proxies
         self.cluster = proxies.cluster
         self.chance = proxies.cluster.knobs.chance("leaving workers")
+        self.late_readers = proxies.cluster.knobs.chance("workers that read late")
         self.database = b"0" if self.cluster.mode == "redirect" else DATABASE
         self._patience_ms = self.chance.choice((10, 60, 400))
         self._jobs = 0
@@ -116,11 +117,12 @@ class _Client(asyncio.Protocol):
         self.key = key
         self._reader = hiredis.Reader(replyError=Error, notEnoughData=...)
         self._end: Any = None
-        self._has_begun = False
+        self._setup = [[b"SELECT", workers.database]]
+        """Requests before the beginning that have no reply yet."""
 
     def connection_made(self, transport: Any) -> None:
         self._end = transport
-        transport.write(encode([b"SELECT", self._workers.database]))
+        transport.write(b"".join(map(encode, self._setup)))
 
     def data_received(self, data: bytes) -> None:
         self._workers.cluster.note(data)
@@ -128,11 +130,12 @@ class _Client(asyncio.Protocol):
         for reply in iter(self._reader.gets, ...):
             if isinstance(reply, Error):
                 self._end.close()
-            elif self._has_begun:
+            elif not self._setup:
                 self._take(reply)
             else:
-                self._has_begun = True
-                self._begin()
+                del self._setup[0]
+                if not self._setup:
+                    self._begin()
 
     def _begin(self) -> None:
         raise NotImplementedError
@@ -168,6 +171,9 @@ class Worker(_Client):
         self._patience_ms = patience_ms
         self._way_out = workers.chance.choice(ENDS)
         self._request = encode([key if word == b"KEY" else word for word in workers.chance.choice(POPS)])
+        self._busy_ms = workers.late_readers.choice((0, 0, 2, 20, 200))
+        if self._busy_ms:
+            self._setup.append([b"CLIENT", b"SETINFO", b"lib-name", b"redis-py"])
         self._is_leaving = False
         self.jobs: list[bytes] = []
         self.written = bytearray()
@@ -187,14 +193,20 @@ class Worker(_Client):
         self._is_too_early = any(each.keyspace.feature_level < RETURNED_POPS for each in processes)
         self.may_lose_job = self._is_too_early or self._computer is not None
         cluster.world.after(self._patience_ms, self._leave)
+        self._ask()
+
+    def _ask(self) -> None:
         self._end.write(self._request)
+        if self._busy_ms:
+            self._end.pause_reading()
+            self._workers.cluster.world.after(self._busy_ms, self._end.resume_reading)
 
     def _take(self, reply: Any) -> None:
         if reply is not None:
             self.jobs += reply[1] if isinstance(reply[1], list) else reply[1:]
         if not self._is_leaving:
             if self._end.is_open:
-                self._end.write(self._request)
+                self._ask()
         elif self._way_out.endswith("read and reset"):
             self._reset()
 
