@@ -34,6 +34,7 @@ jobs:
       IMAGE: ${{ vars.IMAGE }}
       CHARTS: ${{ vars.CHARTS }}
       ARCHITECTURES: amd64 arm64
+      REPOSITORY: ${{ github.server_url }}/${{ github.repository }}
     steps:
       - uses: actions/checkout@v7
         with:

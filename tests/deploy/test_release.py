@@ -21,6 +21,7 @@ from tests.support.ports import port_for_a_cluster
 from tools.docs import recording
 
 IMAGE = "registry.example/ironkv"
+REPOSITORY = "https://git.example/team/ironkv"
 
 pytestmark = pytest.mark.nightly
 
@@ -33,7 +34,7 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
     builder = tree.parent / "builder"  # in place of docker: tests/deploy/run_containers builds the image
     builder.write_text(f'#!/bin/sh\n[ "$1" = info ] || {{ test -f "$3" && echo "$@" >{tree}/built; }}\n')
     builder.chmod(0o755)
-    environment = {**clean(), "BUILDER": str(builder)}
+    environment = {**clean(), "BUILDER": str(builder), "REPOSITORY": REPOSITORY}
     run(tree / "tools" / "release", IMAGE, cwd=tree, environment=environment)
     return tree / "dist"
 
@@ -57,6 +58,18 @@ def test_release_has_all_files(release: Path) -> None:
     assert built[:2] == ["build", "-f"]
     image = f"{IMAGE}:{CHART_VERSION}"
     assert built[3:7] == ["-t", f"{image}-{commit_of(release)}", "-t", image]
+
+
+def test_links_of_the_description_work_on_pypi(release: Path) -> None:
+    (wheel,) = release.glob("*.whl")
+    description = zipfile.Path(wheel, f"ironkv-{__version__}.dist-info/METADATA").read_text()
+    targets = re.findall(r"\]\(([^)]+)\)", description)
+    assert len(targets) == (ROOT / "README.md").read_text().count("](")
+    for target in targets:
+        kind = "raw" if target.endswith(".svg") else "blob"
+        folder, path = target.split(f"/v{__version__}/")
+        assert folder == f"{REPOSITORY}/{kind}"
+        assert (ROOT / path.partition("#")[0]).is_file()
 
 
 def test_chart_runs_the_image_of_the_release(release: Path) -> None:
