@@ -59,6 +59,17 @@ ip -n {bridge} link set eth0 up
 ip -n {bridge} route add default via {network}.1
 """
 """Script that creates a bridge, and on it a network namespace of the same name."""
+BUSY_WORKER = r"""
+exec 3<>/dev/tcp/127.0.0.1/{port}
+for request in 'AUTH app {password}' 'CLIENT SETINFO lib-name redis-py' 'RPUSH jobs mail'; do
+    printf '%s\r\n' "$request" >&3
+    read -r <&3
+    [[ $REPLY != -* ]]
+done
+printf 'BRPOP jobs 0\r\n' >&3
+until read -t 0 <&3; do :; done
+"""
+"""Script of a worker that exits as soon as something of its job has arrived, without reading it."""
 
 
 # -- the production guide
@@ -286,6 +297,13 @@ def connect_from_a_container(site: Installation) -> None:
     assert "NOAUTH" in site.machines.run("node3", ping)  # only the rules have kept the neighbor out
 
 
+def lose_a_busy_worker(site: Installation) -> None:
+    """The proxy's sandbox must let it see that the worker, which is another user's, has not read its job."""
+    password = site.run(f"cat {FOLDER}/app.secret").strip()
+    site.machines.run(APP, BUSY_WORKER.format(port=site.proxy_port, password=password))
+    assert site.run("redis-cli -e BLPOP jobs 20").split() == ["jobs", "mail"]
+
+
 def change_maxmemory(site: Installation) -> None:
     (commands,) = blocks_of("configure.md", "Change a setting while a node runs")
     site.run(filled(commands, {"4gb": "300mb"}))
@@ -474,6 +492,7 @@ WEEK: dict[Callable[[Installation], None], tuple[str, ...]] = {
     change_the_passwords: NODE_IS_DOWN,
     renew_the_certificates: (),
     rebuild_the_folder: NODE_IS_DOWN,
+    lose_a_busy_worker: (),
     connect_from_a_container: (),
     change_maxmemory: (),
     replace_a_machine: NODE_IS_DOWN,
