@@ -7,10 +7,10 @@ from tests.applications.faults import FAULTS
 from tests.applications.load import Counts
 from tests.applications.trial import SLOW_WRITE_S, Outcome
 from tests.applications.verdict import BYSTANDER, EXCUSES, HARMS, Row
-from tests.applications.workloads import DEFAULTS, GUIDE, WORKLOADS
+from tests.applications.workloads import DEFAULTS, GUIDE
 
 MARK: Final = "<!-- `python -m tests.applications.table --write` writes the rest of this page. -->\n"
-HEADINGS: Final = {GUIDE: "guides' settings", DEFAULTS: "defaults"}
+HEADINGS: Final = {GUIDE: "guides", DEFAULTS: "defaults"}
 
 
 def harms_of(counts: Counts) -> list[str]:
@@ -21,20 +21,26 @@ def harms_of(counts: Counts) -> list[str]:
 def disturbance_of(counts: Counts) -> list[str]:
     """Return the errors, if any, and the longest pause, such as `12 errors` and `47 s pause`."""
     errors = {0: [], 1: ["1 error"]}.get(counts.errors, [f"{counts.errors:,} errors"])
+    return [*errors, f"{_seconds(counts)} s pause"]
+
+
+def _seconds(counts: Counts) -> str:
     over = "" if counts.has_resumed else "over "
-    return [*errors, f"{over}{counts.pause_s:.{int(counts.pause_s < 10)}f} s pause"]
+    return f"{over}{counts.pause_s:.{int(counts.pause_s < 10)}f}"
 
 
 def markdown(rows: Sequence[Row]) -> str:
     """Return the sections of the page that follow `MARK`."""
     parts = [
         "## Results",
-        f"These are the results of {_runs(rows)}. If a cell has only a pause, nothing else went wrong.",
+        f"These are the results of {_runs(rows)}. In each case that is not listed, no job was lost, left "
+        "reserved or repeated on either store, no worker exited or hung, and every call returned.",
+        _harmed_cells(rows),
+        "## The faults",
+        "The figures cover all applications, with both kinds of settings. The pause is the range of their "
+        "longest pauses, and the page is one of the Django site that needs no store.",
+        _faults(rows),
     ]
-    for application in WORKLOADS:
-        if any(application == name for row in rows for name, _ in row.plan.cells):
-            parts += [f"### {application}", _cells(rows, application)]
-    parts += ["## The faults", _faults(rows)]
     parts += [_bystander(row) for row in rows if row.ironkv.slow_share is not None]
     parts += ["## Exceptions to the first rule", _excuses()]
     return "\n\n".join(parts) + "\n"
@@ -50,44 +56,44 @@ def _runs(rows: Sequence[Row]) -> str:
     return ", and of ".join(f"{run} ({', '.join(names)})" for run, names in faults.items())
 
 
-def _cells(rows: Sequence[Row], application: str) -> str:
-    def cell(counts: Counts | None, *, is_red: bool = False) -> str:
-        if counts is None:
-            return "not run"
-        harms = ["✗ breaks its rule"] * is_red + harms_of(counts)
-        return "<br>".join([*(f"**{each}**" for each in harms), *disturbance_of(counts)])
+def _harmed_cells(rows: Sequence[Row]) -> str:
+    def cell(counts: Counts, *, is_red: bool = False) -> str:
+        return ", ".join(["**✗ breaks its rule**"] * is_red + harms_of(counts)) or "no harm"
 
     lines = []
     for row in rows:
-        line = [FAULTS[row.plan.fault].title]
-        for name in (f"{application}-{settings}" for settings in HEADINGS):
-            line.append(cell(row.ironkv.counts.get(name), is_red=name in row.problems()))
-            line.append(cell(row.redis.counts.get(name)))
-        lines.append(line)
-    heads = [f"{store}, {settings}" for settings in HEADINGS.values() for store in ("IronKV", "Redis")]
-    return table(["fault", *heads], lines)
+        for application, settings in row.plan.cells:
+            name = f"{application}-{settings}"
+            ironkv = row.ironkv.counts[name]
+            redis = row.redis.counts[name]
+            is_red = name in row.problems()
+            if is_red or harms_of(ironkv) or harms_of(redis):
+                case = [FAULTS[row.plan.fault].title, application, HEADINGS[settings]]
+                lines.append([*case, cell(ironkv, is_red=is_red), cell(redis)])
+    return table(["fault", "application", "settings", "IronKV", "Redis"], lines)
 
 
 def _faults(rows: Sequence[Row]) -> str:
-    def plain_page(outcome: Outcome) -> str:
-        counts = outcome.counts.get(f"Django-{GUIDE}")
-        return f"{counts.plain_page_s:.2f} s" if counts and counts.plain_page_s is not None else "not run"
-
-    heads = ["fault", "duration", "Redis is", "accepted jobs", "latency of a Django page that needs no store"]
     lines = []
     for row in rows:
         fault = FAULTS[row.plan.fault]
-        jobs = [sum(each.accepted for each in outcome.counts.values()) for outcome in (row.ironkv, row.redis)]
-        lines.append(
-            [
-                f"{fault.title} (`{row.plan.fault}`)",
-                f"{row.plan.duration_s:g} s",
-                fault.control,
-                f"IronKV: {jobs[0]:,}<br>Redis: {jobs[1]:,}",
-                f"IronKV: {plain_page(row.ironkv)}<br>Redis: {plain_page(row.redis)}",
-            ]
-        )
-    return table(heads, lines)
+        case = [f"{fault.title} (`{row.plan.fault}`)", f"{row.plan.duration_s:g} s", fault.control]
+        lines.append([*case, _totals(row.ironkv), _totals(row.redis)])
+    return table(["fault", "duration", "Redis is", "IronKV", "Redis"], lines)
+
+
+def _totals(outcome: Outcome) -> str:
+    cells = outcome.counts.values()
+    by_pause = sorted(cells, key=lambda each: each.pause_s)
+    parts = [
+        f"{sum(each.accepted for each in cells):,} jobs",
+        f"{sum(each.errors for each in cells):,} errors",
+        f"{_seconds(by_pause[0])} to {_seconds(by_pause[-1])} s pause",
+    ]
+    site = outcome.counts.get(f"Django-{GUIDE}")
+    if site and site.plain_page_s is not None:
+        parts.append(f"{site.plain_page_s:.2f} s for the page")
+    return "<br>".join(parts)
 
 
 def _bystander(row: Row) -> str:

@@ -78,8 +78,8 @@ def test_the_table_marks_red_cells_and_has_redis_beside_ironkv() -> None:
     row = Row(plan, "IronKV 1.2.3", ironkv, Outcome({"RQ-guide": UNHARMED}, slow_share=0.0))
     assert [*row.problems()] == ["RQ-guide", BYSTANDER]
     page = report.markdown([row])
-    red = "**✗ breaks its rule**<br>**2 jobs lost**<br>**1 worker exited**<br>7 errors<br>50 s pause"
-    assert f"| {red} | 7 errors<br>50 s pause | not run | not run |" in page
+    assert "| RQ | guides | **✗ breaks its rule**, 2 jobs lost, 1 worker exited | no harm |" in page
+    assert page.count("7 errors<br>50 to 50 s pause") == 2
     assert "**✗** While the follower stalled, another client spent 72 %" in page
 
 
