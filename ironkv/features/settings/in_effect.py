@@ -22,6 +22,7 @@ from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
 from ironkv.state.keyspace.observers import Observer
 from ironkv.state.tables.cluster_settings import DIFFERENT, ClusterSettings, SettingSource
+from ironkv.state.tables.feature_level import CLUSTER_SETTINGS, INITIAL
 from ironkv.state.tables.registry import Tables
 from ironkv.state.tables.table import Table
 from ironkv.state.tables.users import DEFAULT_NAME, DEFAULT_USER
@@ -123,6 +124,8 @@ class SettingsInEffect(Feature, Observer):
         if self.group.loading:
             return ClusterSettings()
         stored = self.keyspace.tables.cluster_settings
+        if INITIAL < self.keyspace.feature_level < CLUSTER_SETTINGS:  # nothing is adopted during an upgrade
+            return stored
         me = self.settings.node.id
         is_alone = not self.settings.cluster.enabled or self.group.driver.core.configuration.everybody == {me}
         if is_alone or self._lineage.restore_id not in ("", stored.restore_id):

@@ -397,6 +397,27 @@ def test_upgrade_shares_what_is_equal_and_keeps_the_commands_before_it(make_clus
     assert shown(cluster, "timeout") == ["1"] * 3
 
 
+@pytest.mark.parametrize(("size", "restore_id"), [(1, ""), (3, "restore1")], ids=["alone", "restored"])
+def test_command_wins_over_the_files_while_the_level_is_held(
+    make_cluster: Maker, size: int, restore_id: str
+) -> None:
+    cluster = make_cluster(size, server={"timeout": 1})
+    cluster.levels |= dict.fromkeys(cluster.names, 7)
+    cluster.boot().elect("node1").client().ask("SET k v")
+    for node in [*cluster.advance(500).nodes.values()]:
+        directory = node.persistence.directory
+        cluster.crash(node.id)
+        write_origins(directory.path, directory.incarnation, (), restore_id)
+    cluster.levels.clear()
+    for node in cluster.boot().nodes.values():
+        node.settings.cluster.hold_feature_level = True
+    cluster.elect("node1")
+    for node in cluster.advance(500).nodes.values():
+        assert node.keyspace.feature_level == 7
+        assert node.client().ask("CONFIG SET timeout 9") == [b"OK"]
+    assert shown(cluster, "timeout") == ["9"] * size
+
+
 # -- files that are older than the last change
 
 
