@@ -27,8 +27,11 @@ from ironkv.state.tables.cluster_settings import DIFFERENT, ClusterSettings, Set
 OUTVOTED_MAX: Final = 256
 OF_ACCESS: Final = (PASSWORD, PROTECTED_MODE)
 """Settings that a restore never takes from the backup, because the backup's values could open the copy."""
-OF_EVICTION: Final = (MAXMEMORY, "limits.maxmemory_policy", "limits.maxmemory_policy_by_db")
+POLICIES: Final = ("limits.maxmemory_policy", "limits.maxmemory_policy_by_db")
+OF_EVICTION: Final = (MAXMEMORY, *POLICIES)
 """Settings under which the data of a backup has grown. A former value could evict the restored keys."""
+DEFAULT: Final = SharedSetting(SettingSource.FILES, None, None)
+"""Entry with which all nodes use a setting's default, whatever their own files say."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +78,18 @@ def adopt(
     return Adoption(replace(after, restore_id=restore_id), adoption.edited)
 
 
+def anticipate_restore(before: ClusterSettings, me: str, own: NodeValues) -> ClusterSettings:
+    """Return the settings that a restored node uses until the cluster has adopted the files of a majority.
+
+    The node's own files count, so that the backup's password does not work even for a moment. But one odd
+    file must not evict the restored keys, so the `POLICIES` have their defaults, which evict nothing.
+    """
+    after = adopt(before, {me: own}, {me}, {me}).settings
+    if before.is_upgraded:  # each node keeps its own values, so no vote can change them
+        return after
+    return replace(after, shared=after.shared | dict.fromkeys(POLICIES, DEFAULT))
+
+
 class _Count:
     """The values of the voters."""
 
@@ -100,7 +115,8 @@ def _after_upgrade(before: ClusterSettings, count: _Count, named: Set[str]) -> C
 def _after_restore(before: ClusterSettings, count: _Count, named: Set[str]) -> Adoption:
     """Apply the files as they are. Of the backup, only values of CONFIG SET stay that they do not name.
 
-    For `OF_EVICTION`, such a value also stays if the files still have the line that it had replaced.
+    For `OF_EVICTION`, such a value also stays if the files still have the line that it had replaced. And if
+    the files disagree, the backup's value stays whatever its source, because a vote may still be missing.
     """
     shared = {
         key: each._replace(of_files=None)
@@ -109,11 +125,10 @@ def _after_restore(before: ClusterSettings, count: _Count, named: Set[str]) -> A
     }
     edited = []
     for key in sorted(named):
-        if (value := count.of_majority(key)) in (None, DIFFERENT):
-            continue
-        if key in OF_EVICTION and key in shared and value == before.of_files(key):
-            shared[key] = before.shared[key]
-        else:
+        value = count.of_majority(key)
+        if key in OF_EVICTION and (value == DIFFERENT or (key in shared and value == before.of_files(key))):
+            shared[key] = before.shared.get(key, DEFAULT)
+        elif value not in (None, DIFFERENT):
             shared[key] = SharedSetting(SettingSource.FILES, value, value)
             edited.append(key)
     return Adoption(ClusterSettings(shared), tuple(edited))
@@ -130,7 +145,7 @@ def _after_edits(before: ClusterSettings, count: _Count, named: Set[str]) -> Ado
             continue
         if wanted == former:
             # A minority names a setting that nobody has set yet. From now on, it uses the default, too.
-            shared.setdefault(key, SharedSetting(SettingSource.FILES, None, None))
+            shared.setdefault(key, DEFAULT)
             continue
         agreeing = [node for node in count.voting if node.of_files.get(key) == wanted]
         if any(is_edit(before, node, key) for node in agreeing):

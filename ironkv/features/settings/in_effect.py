@@ -14,7 +14,7 @@ from typing import Any
 
 from ironkv.config import cluster_values
 from ironkv.config.cluster_values import EVENTS, MAXCLIENTS, MAXMEMORY, PASSWORD, Values
-from ironkv.features.settings.edit_rules import NodeValues, adopt, digests_had, is_edit
+from ironkv.features.settings.edit_rules import NodeValues, adopt, anticipate_restore, digests_had, is_edit
 from ironkv.features.settings.last_adopted import LastAdopted
 from ironkv.replication.events import Event
 from ironkv.replication.members.lineage import Lineage
@@ -116,10 +116,9 @@ class SettingsInEffect(Feature, Observer):
             self.refresh()
 
     def _of_cluster(self) -> ClusterSettings:
-        """Return the cluster's settings, with this node's files applied if their adoption is certain.
+        """Return the cluster's settings, with this node's files applied if their adoption is expected.
 
-        That is so for a single voter, whose edit must hold from the first request on. It is assumed after a
-        restore, so that the backup's password does not work even for a moment.
+        That is so after a restore, and for a single voter, whose edit must hold from the first request on.
         """
         if self.group.loading:
             return ClusterSettings()
@@ -128,8 +127,10 @@ class SettingsInEffect(Feature, Observer):
             return stored
         me = self.settings.node.id
         is_alone = not self.settings.cluster.enabled or self.group.driver.core.configuration.everybody == {me}
-        if is_alone or self._lineage.restore_id not in ("", stored.restore_id):
+        if is_alone:
             return adopt(stored, {me: self.own}, {me}, {me}).settings
+        if self._lineage.restore_id not in ("", stored.restore_id):
+            return anticipate_restore(stored, me, self.own)
         return stored
 
     def _wanted(self) -> dict[str, bytes | None]:

@@ -350,6 +350,46 @@ def test_unchanged_line_does_not_evict_restored_data(make_cluster: Maker, line: 
             cluster.crash(name)
 
 
+@pytest.mark.parametrize(
+    ("lines", "command"),
+    [((25, 20, 20), 60), ((20, 60, 60), 0), ((20, 0, 0), 0)],
+    ids=["CONFIG SET", "files", "default"],
+)
+def test_one_odd_file_does_not_evict_restored_data(
+    make_cluster: Maker, lines: tuple[int, ...], command: int
+) -> None:
+    cluster = make_cluster(3)
+
+    def boot(name: str) -> None:
+        megabytes = lines[cluster.names.index(name)]
+        cluster.limits = {"maxmemory": megabytes << 20} if megabytes else {}
+        cluster.limits["maxmemory_policy"] = "allkeys-lru"
+        cluster.boot(name)
+
+    for name in cluster.names:
+        boot(name)
+    cluster.elect("node1")
+    ask(cluster, f"CONFIG SET maxmemory {command}mb" if command else "SET k v")
+    before = shown(cluster.advance(2_500), "maxmemory")
+    for name in cluster.names:
+        directory = cluster.nodes[name].persistence.directory
+        cluster.crash(name)
+        write_origins(directory.path, directory.incarnation, (), "restore1")
+        (directory.path / ADOPTED_FILE).unlink(missing_ok=True)
+    boot("node1")
+    boot("node2")
+    leader = cluster.elect("node1")
+    for step in range(100):
+        if step == 50:
+            boot("node3")
+        limits = leader.settings.limits
+        may_evict = limits.maxmemory_policy != "noeviction" and not leader.group.loading
+        assert not may_evict or str(limits.maxmemory) == before[0]
+        cluster.advance(50)
+    assert shown(cluster, "maxmemory") == before
+    assert shown(cluster, "maxmemory-policy") == ["allkeys-lru"] * 3
+
+
 # -- an upgrade
 
 
