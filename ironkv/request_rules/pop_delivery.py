@@ -46,8 +46,6 @@ LOOK_FOR_READER_S: Final = 0.001
 """Minimum seconds between two looks at a probe that the client has to read. Timers are no finer."""
 READER_MAX_S: Final = 1.0
 """Seconds after which a client gets the rest although it has not read its probe. A failover takes less."""
-RESET_WITHIN_S: Final = 10.0
-"""Seconds for which a long reply may still return if it is unread in a Unix socket."""
 LONG_REPLY_BYTES: Final = 16 << 10
 """Size from which a reply may wait in the buffers of this machine until its client reads."""
 LATE_READER: Final = b"redis-py"
@@ -88,7 +86,10 @@ class PopReceiver(Protocol):
         """Return whether the client's EOF or reset has arrived, even if it is not read yet."""
 
     def has_accepted_output(self) -> bool | None:
-        """Return True if all output is acknowledged, False if the connection is broken, and else None."""
+        """Return True if all output is acknowledged, False if the connection is broken, and else None.
+
+        In a Unix socket, only output that the client has read counts as acknowledged.
+        """
 
     def has_unsent_output(self) -> bool:
         """Return whether the end of the output has certainly not left this machine."""
@@ -112,29 +113,22 @@ class PopDelivery:
         "_held",
         "_is_long",
         "_is_unix_socket",
-        "_now",
         "_pop",
         "_reads_late",
         "_receiver",
-        "_sent_at",
         "_unsent",
     )
 
     def __init__(
         self,
         receiver: PopReceiver,
-        now: Callable[[], float],
         call_later: Callable[[float, Callable[[], None]], object],
         *,
         library: bytes,
         is_unix_socket: bool,
     ) -> None:
-        """Prepare for the pops of one connection.
-
-        `now` returns seconds, and may be a coarse clock. `library` is the client's CLIENT SETINFO name.
-        """
+        """Prepare for the pops of one connection. `library` is the client's CLIENT SETINFO name."""
         self._receiver: PopReceiver | None = receiver
-        self._now = now
         self._call_later = call_later
         self._is_unix_socket = is_unix_socket
         self._reads_late = library.partition(b"(")[0] == LATE_READER and receiver.unread_by_peer() is not None
@@ -145,7 +139,6 @@ class PopDelivery:
         self._unsent = 0
         """Bytes of output up to the end of the pop's reply that have not passed `outgoing`."""
         self._is_long = False
-        self._sent_at = 0.0
         self._held: list[bytes] | None = None
         """Output behind a probe; None if no probe is out."""
 
@@ -185,7 +178,6 @@ class PopDelivery:
             return self._probe(data, self._look_for_reader)
         if len(data) == self._unsent:
             self._unsent = 0
-            self._sent_at = self._now()
             if self._is_long:
                 self._call_later(LOOK_FIRST_S, partial(self._look_at_long_reply, self._pop))
         else:
@@ -269,11 +261,10 @@ class PopDelivery:
         """Leave a long reply taken once it has left, so that no node holds it during the whole job."""
         if pop is not self._pop or self._receiver is None:
             return
-        may_be_reset = self._is_unix_socket and self._now() - self._sent_at < RESET_WITHIN_S
-        if may_be_reset or self._receiver.has_unsent_output():
-            self._call_later(LOOK_MAX_S, partial(self._look_at_long_reply, pop))
-        else:
+        if self._receiver.has_accepted_output() and not self._receiver.has_unsent_output():
             self.leave_taken()
+        else:
+            self._call_later(LOOK_MAX_S, partial(self._look_at_long_reply, pop))
 
     def _end_probe(self, rest: bytes) -> None:
         self._held = None

@@ -56,11 +56,13 @@ def has_accepted_output(transport: asyncio.WriteTransport) -> bool | None:
     sock = transport.get_extra_info("socket")
     if sock is None or sock.fileno() < 0 or transport.is_closing():
         return False
+    # This comes first, because the death of the peer also empties a Unix socket.
+    is_waiting = transport.get_write_buffer_size() or in_send_buffer(transport)
     poller = select.poll()
     poller.register(sock.fileno(), select.POLLERR)  # a hang-up in both directions is always reported
     if poller.poll(0):
         return False
-    return None if transport.get_write_buffer_size() or in_send_buffer(transport) else True
+    return None if is_waiting else True
 
 
 @singledispatch

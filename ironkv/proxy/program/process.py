@@ -488,6 +488,7 @@ class _ProxyProcess:
             )
             await self._wait(lambda: not self._outlasts_outage(), math.inf)
             await self._wait(lambda: is_drained() or self._outlasts_outage(), limit_s)
+        await self._finish_returns()
         if late := [each for each in transports.values() if not each.closing]:
             log.warning("closing %d clients with unfinished requests, such as %s", len(late), late[0].address)
         for client in late:
@@ -498,6 +499,21 @@ class _ProxyProcess:
 
         await self._wait(is_done, FAREWELL_S)
         await asyncio.sleep(self._connections.passed_at + OVERLAP_S - self._network.now())
+
+    async def _finish_returns(self) -> None:
+        """Wait for as long as popped jobs keep going back. Each takes two commits, one after the other."""
+
+        def owed() -> int:
+            return sum(len(shard.returns) for shard in self._proxy.shards.all)
+
+        def is_below(count: int) -> bool:
+            return owed() < count or self._stopping.is_set()
+
+        while (count := owed()) and not self._stopping.is_set():
+            if not await self._wait(partial(is_below, count), DRAIN_S):
+                break
+        if count:
+            log.warning("stopping although up to %d jobs of workers that have left are not returned", count)
 
     def _outlasts_outage(self) -> bool:
         """Return whether this proxy must stay for requests that wait in an outage.

@@ -19,6 +19,7 @@ import pytest
 from ironkv.admin.client.connection import Client
 from ironkv.admin.local.proxy import accepts_connections
 from ironkv.proxy.program.process import DRAIN_S
+from ironkv.request_rules.pop_delivery import LONG_REPLY_BYTES
 from ironkv.testing import Cluster, free_ports, wait_for
 from tests.programs import HAPROXY
 from tests.support.certificates import Authority
@@ -265,6 +266,15 @@ def test_job_stays_taken_if_redis_py_is_killed_after_reading_it(ways, way):
     assert ways.returned_later() == []
 
 
+def test_long_job_returns_however_long_it_was_unread_in_a_unix_socket(ways):
+    ways.call("LSET", "jobs", "0", "j" * 2 * LONG_REPLY_BYTES)
+    with ways.connect["unix"]() as worker:
+        worker.sendall(b"BLPOP jobs 0\r\n")
+        wait_for(lambda: ways.call("LLEN", "jobs") == 0, "the job is taken")
+        time.sleep(12)
+    wait_for(lambda: ways.call("LLEN", "jobs") == 1, "the job is back", 20)
+
+
 def test_stopped_proxy_stays_until_it_has_returned_the_job(tmp_path):
     with (
         Cluster(parent=tmp_path) as cluster,
@@ -283,3 +293,34 @@ def test_stopped_proxy_stays_until_it_has_returned_the_job(tmp_path):
             time.sleep(DRAIN_S)
         wait_for(lambda: os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT), "the proxy exits")
         assert ways.jobs() == [b"a"]
+
+
+def test_stopped_proxy_stays_while_jobs_keep_going_back(tmp_path):
+    """The leader runs only now and then, so that the returns take longer than `DRAIN_S` without an outage."""
+    path = str(tmp_path / "socket")
+    jobs = 400
+    with (
+        Cluster(parent=tmp_path, settings={"raft": {"election_timeout_ms": 3_000}}) as cluster,
+        started_proxy(cluster.addresses, tmp_path / "proxy.log", "--unixsocket", path) as (_, pid),
+    ):
+        ways = Ways(cluster, {}, {})
+        leader = cluster.wait_for_leader()
+        ways.call("RPUSH", "jobs", *map(str, range(jobs)))
+        with contextlib.ExitStack() as workers:
+            for _ in range(jobs):
+                worker = workers.enter_context(socket.socket(socket.AF_UNIX))
+                worker.connect(path)
+                worker.sendall(b"BLPOP jobs 0\r\n")
+                worker.recv(1, socket.MSG_PEEK)
+            leader.pause()
+        os.kill(pid, signal.SIGTERM)
+        for _ in range(round((DRAIN_S + 2) / 0.5)):
+            time.sleep(0.5)
+            leader.resume()
+            time.sleep(0.03)
+            leader.pause()
+        leader.resume()
+        wait_for(
+            lambda: os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT), "the proxy exits", 120
+        )
+        assert ways.call("LLEN", "jobs") == jobs
