@@ -168,7 +168,7 @@ def _set(options: argparse.Namespace) -> int:
         for nodes in shards.values()
         if (node := leader_of(nodes)) is not None
     )
-    replicated = [pair for pair in pairs if _is_replicated(pair[0], is_upgraded=is_upgraded)]
+    replicated = [pair for pair in pairs if _is_replicated(*pair, is_upgraded=is_upgraded)]
     local = [pair for pair in pairs if pair not in replicated]
     targets = _targets(shards, replicated, local)
     changed: list[str] = []
@@ -202,8 +202,11 @@ def _set(options: argparse.Namespace) -> int:
     return 1 if missed else 0
 
 
-def _is_replicated(name: str, *, is_upgraded: bool) -> bool:
-    is_older = isinstance(PARAMETERS.get(name), Password | Threshold) or name == "notify-keyspace-events"
+def _is_replicated(name: str, value: str, *, is_upgraded: bool) -> bool:
+    parameter = PARAMETERS.get(name)
+    if isinstance(parameter, Password) and not value:  # each node would go back to the password of its files
+        return is_upgraded
+    is_older = isinstance(parameter, Password | Threshold) or name == "notify-keyspace-events"
     return is_older or (is_upgraded and _belongs_to_cluster(name))
 
 

@@ -87,7 +87,7 @@ def anticipate_restore(before: ClusterSettings, me: str, own: NodeValues) -> Clu
     after = adopt(before, {me: own}, {me}, {me}).settings
     if before.is_upgraded:  # each node keeps its own values, so no vote can change them
         return after
-    return replace(after, shared=after.shared | dict.fromkeys(POLICIES, DEFAULT))
+    return replace(after, shared={**after.shared, **dict.fromkeys(POLICIES, DEFAULT)})
 
 
 class _Count:
@@ -101,6 +101,9 @@ class _Count:
         """Return what the files of a majority say about a setting, or DIFFERENT."""
         ((value, votes),) = Counter(node.of_files.get(key) for node in self.voting).most_common(1)
         return value if votes >= self.needed else DIFFERENT
+
+    def nonempty_values(self, key: str) -> set[bytes]:
+        return {value for node in self.voting if (value := node.of_files.get(key))}
 
 
 def _after_upgrade(before: ClusterSettings, count: _Count, named: Set[str]) -> ClusterSettings:
@@ -131,7 +134,12 @@ def _after_restore(before: ClusterSettings, count: _Count, named: Set[str]) -> A
         elif value not in (None, DIFFERENT):
             shared[key] = SharedSetting(SettingSource.FILES, value, value)
             edited.append(key)
-    return Adoption(ClusterSettings(shared), tuple(edited))
+        elif key == PASSWORD and value == DIFFERENT and len(passwords := count.nonempty_values(key)) == 1:
+            # Until a majority agrees, a node whose files lack the line must not be open.
+            shared[key] = SharedSetting(SettingSource.FILES, passwords.pop(), DIFFERENT)
+    replaced = [key for key in edited if before.of_files(key) not in (None, shared[key].value)]
+    outvoted = tuple(_digest(key, before.of_files(key)) for key in replaced)
+    return Adoption(ClusterSettings(shared, outvoted=outvoted), tuple(edited))
 
 
 def _after_edits(before: ClusterSettings, count: _Count, named: Set[str]) -> Adoption:
@@ -157,7 +165,7 @@ def _after_edits(before: ClusterSettings, count: _Count, named: Set[str]) -> Ado
         else:
             continue
         outvoted = [each for each in outvoted if each != _digest(key, wanted)]
-        if former is not None and count.needed > 1:  # a single voter may take its own edit back
+        if former is not None:
             outvoted.append(_digest(key, former))
     return Adoption(replace(before, shared=shared, outvoted=tuple(outvoted[-OUTVOTED_MAX:])), tuple(edited))
 
@@ -182,7 +190,7 @@ def is_edit(settings: ClusterSettings, node: NodeValues, key: str) -> bool:
 def _has_new_value(settings: ClusterSettings, node: NodeValues, key: str) -> bool:
     """Return whether a node's files have a value that the cluster has neither adopted nor left behind.
 
-    Files that would go back to the default, or to a value that several voters have replaced, have probably
+    Files that would go back to the default, or to a value that the cluster has replaced, have probably
     only missed an edit. They count as an edit if the node has had the present value.
     """
     wanted = node.of_files.get(key)

@@ -66,6 +66,13 @@ class SettingsInEffect(Feature, Observer):
         self._own = replace(self._own, changed=self._own.changed | values)
         self.refresh()
 
+    def forget_own_password(self) -> None:
+        """Take back a `change_own` of `requirepass`, which CONFIG REWRITE would otherwise write."""
+        if PASSWORD in self._own.changed:
+            changed = {key: value for key, value in self._own.changed.items() if key != PASSWORD}
+            self._own = replace(self._own, changed=changed)
+            self.refresh()
+
     def note_adopted(self) -> None:
         """Record which of the cluster's values of the files this node has."""
         # Until this node has caught up, its state may be older than the record.

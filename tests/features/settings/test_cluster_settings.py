@@ -8,6 +8,7 @@ from ironkv.config.cluster_values import ADOPTED_FILE, decoded, encoded, overrid
 from ironkv.config.settings import OF_CLUSTER, ConfigError, Settings
 from ironkv.config.sources import load
 from ironkv.features.settings import edited_settings, in_effect
+from ironkv.features.settings.edit_rules import NodeValues, adopt
 from ironkv.state.tables.cluster_settings import NO_SETTINGS
 from ironkv.storage.origins import write_origins
 from ironkv.system.cgroups import default_maxmemory
@@ -330,6 +331,25 @@ def test_restore_applies_the_files_and_keeps_other_commands(make_cluster: Maker)
         assert (limits.maxclients, limits.maxmemory_samples) == (77, 9)
 
 
+@pytest.mark.parametrize(("third", "expected"), [("secret", ["secret"]), ("", ["secret", "anything"])])
+def test_one_file_without_the_password_does_not_open_a_restored_node(
+    make_cluster: Maker, third: str, expected: list[str]
+) -> None:
+    cluster = started(make_cluster, requirepass="secret")
+    for node in [*cluster.advance(2_500).nodes.values()]:
+        directory = node.persistence.directory
+        cluster.crash(node.id)
+        write_origins(directory.path, directory.incarnation, (), "restore1")
+    cluster.boot("node1")
+    cluster.server = {}
+    cluster.boot("node2").elect("node1")
+    assert valid(cluster.advance(2_500), "default", "secret", "anything") == ["secret"]
+    cluster.server = {"requirepass": third} if third else {}
+    cluster.boot("node3").advance(5_000)
+    accepts = cluster.nodes["node2"].features.authorizer.accepts
+    assert [each for each in ("secret", "anything") if accepts(b"default", each.encode())] == expected
+
+
 @pytest.mark.parametrize(("line", "expected"), [(20 << 20, 200 << 20), (50 << 20, 50 << 20)])
 def test_unchanged_line_does_not_evict_restored_data(make_cluster: Maker, line: int, expected: int) -> None:
     cluster = make_cluster(3, maxmemory=20 << 20, maxmemory_policy="allkeys-lru").boot()
@@ -458,6 +478,16 @@ def test_command_wins_over_the_files_while_the_level_is_held(
     assert shown(cluster, "timeout") == ["9"] * size
 
 
+def test_later_password_ends_an_empty_one_of_the_held_level(make_cluster: Maker) -> None:
+    cluster = before_upgrade(make_cluster, 1, 1, 1)
+    upgrade(cluster, "node1", timeout=1)
+    client = cluster.elect("node1").client()
+    for password in b"", b"new":
+        assert client.call(b"CONFIG", b"SET", b"requirepass", password) == b"OK"
+    assert "settings_from_node_command" not in health(cluster.leader())
+    assert not cluster.leader().features.in_effect.keys_to_rewrite()
+
+
 # -- files that are older than the last change
 
 
@@ -489,6 +519,16 @@ def test_node_that_differed_at_the_upgrade_undoes_no_later_change(
     assert shown(cluster, "timeout") == ["9"]
     restart(cluster, "node1", timeout=4)
     assert shown(cluster, "timeout") == ["4"]
+
+
+@pytest.mark.parametrize("restore_id", ["", "restore1"], ids=["edited", "restored"])
+def test_nodes_that_join_with_old_files_undo_no_change_of_a_single_voter(restore_id: str) -> None:
+    old = NodeValues(encoded({"limits.maxmemory": 20 << 20}))
+    new = NodeValues(encoded({"limits.maxmemory": 60 << 20}), restore_id=restore_id)
+    settings = NO_SETTINGS
+    for nodes in {"node1": old}, {"node1": new}, {"node1": new, "node2": old, "node3": old}:
+        settings = adopt(settings, nodes, {*nodes}, {*nodes}).settings
+    assert settings.shared["limits.maxmemory"].value == new.of_files["limits.maxmemory"]
 
 
 def test_edit_of_a_minority_undoes_no_later_command(make_cluster: Maker) -> None:
