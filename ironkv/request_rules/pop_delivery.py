@@ -42,8 +42,9 @@ RELAY_S: Final = 0.05
 LOOK_FIRST_S: Final = 0.005
 LOOK_MAX_S: Final = 0.5
 """Seconds between two looks at a probe after EOF. The time doubles from the first value to the second."""
-LOOK_FOR_READER_S: Final = 0.001
-"""Minimum seconds between two looks at a probe that the client has to read. Timers are no finer."""
+READER_LOOK_MIN_S: Final = 0.001
+READER_LOOK_MAX_S: Final = 0.01
+"""Seconds between two looks at a probe that the client has to read. The client waits up to that long."""
 READER_MAX_S: Final = 1.0
 """Seconds after which a client gets the rest although it has not read its probe. A failover takes less."""
 LONG_REPLY_BYTES: Final = 16 << 10
@@ -239,7 +240,7 @@ class PopDelivery:
         if held is not self._held or self._receiver is None:
             return
         if waited_s < READER_MAX_S and self._receiver.unread_by_peer():
-            delay_s = max(waited_s / 8, LOOK_FOR_READER_S)
+            delay_s = min(max(waited_s / 8, READER_LOOK_MIN_S), READER_LOOK_MAX_S)
             self._call_later(delay_s, partial(self._look_for_reader, held, waited_s + delay_s))
         else:
             self.stop_awaiting_reader()
@@ -251,7 +252,8 @@ class PopDelivery:
         has_accepted = self._receiver.has_accepted_output()
         if has_accepted is False:
             self._put_back()
-        elif has_accepted and waited_s >= RELAY_S:
+        elif (has_accepted or self._is_unix_socket) and waited_s >= RELAY_S:
+            # A closed Unix socket refuses the probe at once, so a busy client need not read it first.
             self.leave_taken()
         else:
             delay_s = min(max(waited_s / 2, LOOK_FIRST_S), LOOK_MAX_S)

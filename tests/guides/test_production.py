@@ -298,7 +298,7 @@ def connect_from_a_container(site: Installation) -> None:
 
 
 def lose_a_busy_worker(site: Installation) -> None:
-    """The proxy's sandbox must let it see that the worker, which is another user's, has not read its job."""
+    """Check that the proxy sees through its sandbox that another user's worker has not read its job."""
     password = site.run(f"cat {FOLDER}/app.secret").strip()
     site.machines.run(APP, BUSY_WORKER.format(port=site.proxy_port, password=password))
     assert site.run("redis-cli -e BLPOP jobs 20").split() == ["jobs", "mail"]

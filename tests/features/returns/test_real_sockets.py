@@ -275,6 +275,25 @@ def test_long_job_returns_however_long_it_was_unread_in_a_unix_socket(ways):
     wait_for(lambda: ways.call("LLEN", "jobs") == 1, "the job is back", 20)
 
 
+def test_stopped_proxy_leaves_the_whole_job_in_the_unix_socket_of_a_busy_worker(tmp_path):
+    path = str(tmp_path / "socket")
+    with (
+        Cluster(parent=tmp_path, settings={"raft": {"election_timeout_ms": 3_000}}) as cluster,
+        started_proxy(cluster.addresses, tmp_path / "proxy.log", "--unixsocket", path) as (_, pid),
+        socket.socket(socket.AF_UNIX) as worker,
+    ):
+        worker.connect(path)
+        worker.sendall(b"RPUSH jobs a\r\n")
+        assert worker.recv(100) == b":1\r\n"
+        with Ways(cluster, {}, {}).followers_paused():
+            worker.sendall(b"BLPOP jobs 0\r\n")
+            time.sleep(0.1)
+            os.kill(pid, signal.SIGTERM)
+            time.sleep(1)
+        wait_for(lambda: os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT), "the proxy exits")
+        assert read_reply(worker) == REPLY
+
+
 def test_stopped_proxy_stays_until_it_has_returned_the_job(tmp_path):
     with (
         Cluster(parent=tmp_path) as cluster,

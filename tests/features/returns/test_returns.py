@@ -245,6 +245,16 @@ def test_redis_py_that_reads_late_gets_its_job_and_keeps_it(site, half_closes):
     assert site.jobs() == JOBS[1:]
 
 
+@pytest.mark.parametrize("end", ["close", "half_close"])
+def test_connection_ends_if_its_eof_arrives_while_a_job_is_held_back(site, end):
+    worker = busy_worker(site)
+    site.cluster.advance(50)
+    worker.end.resume_reading()
+    getattr(worker, end)()
+    site.cluster.advance(500)
+    assert not worker.theirs.is_open
+
+
 def test_next_reply_stays_behind_a_job_that_is_held_back(site):
     worker = busy_worker(site).send("ECHO next")
     assert read_on(site, worker) == [[b"jobs", b"a"], b"next"]
