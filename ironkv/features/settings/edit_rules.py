@@ -96,6 +96,7 @@ class _Count:
     def __init__(self, nodes: Mapping[str, NodeValues], voters: Set[str]) -> None:
         self.voting = [node for name, node in nodes.items() if name in voters]
         self.needed = majority(len(voters))
+        self.is_complete = len(self.voting) == len(voters)
 
     def of_majority(self, key: str) -> bytes | None:
         """Return what the files of a majority say about a setting, or DIFFERENT."""
@@ -130,7 +131,8 @@ def _after_restore(before: ClusterSettings, count: _Count, named: Set[str]) -> A
     for key in sorted(named):
         value = count.of_majority(key)
         if key in OF_EVICTION and (value == DIFFERENT or (key in shared and value == before.of_files(key))):
-            shared[key] = before.shared.get(key, DEFAULT)
+            kept = before.shared.get(key, DEFAULT)
+            shared[key] = kept._replace(of_files=DIFFERENT) if kept.source is SettingSource.FILES else kept
         elif value not in (None, DIFFERENT):
             shared[key] = SharedSetting(SettingSource.FILES, value, value)
             edited.append(key)
@@ -150,6 +152,8 @@ def _after_edits(before: ClusterSettings, count: _Count, named: Set[str]) -> Ado
         wanted = count.of_majority(key)
         former = before.of_files(key)
         if wanted == DIFFERENT:
+            if count.is_complete and shared.get(key) == DEFAULT._replace(of_files=DIFFERENT):
+                del shared[key]  # a restore has awaited this vote, and the nodes had values of their own
             continue
         if wanted == former:
             # A minority names a setting that nobody has set yet. From now on, it uses the default, too.

@@ -1,5 +1,6 @@
 """The settings of the cluster are replicated, and the last change wins."""
 
+from itertools import permutations
 from pathlib import Path
 
 import pytest
@@ -529,6 +530,30 @@ def test_nodes_that_join_with_old_files_undo_no_change_of_a_single_voter(restore
     for nodes in {"node1": old}, {"node1": new}, {"node1": new, "node2": old, "node3": old}:
         settings = adopt(settings, nodes, {*nodes}, {*nodes}).settings
     assert settings.shared["limits.maxmemory"].value == new.of_files["limits.maxmemory"]
+
+
+@pytest.mark.parametrize("order", [*permutations(range(3))])
+@pytest.mark.parametrize(
+    ("before", "after", "expected"),
+    [
+        ((b"1", b"2", b"3"), (b"1", b"2", b"3"), [b"1", b"2", b"3"]),
+        ((b"1", b"1", b"1"), (None, None, b"1"), [None] * 3),
+        ((b"1", b"1", b"2"), (b"1", b"1", b"2"), [b"1"] * 3),
+        ((b"1", b"1", b"1"), (b"2", b"2", b"1"), [b"2"] * 3),
+    ],
+    ids=["all differ", "line removed", "one odd file", "edited"],
+)
+def test_order_of_the_votes_does_not_decide_a_restore(order, before, after, expected) -> None:
+    key = "limits.maxmemory"
+    names = {"0", "1", "2"}
+
+    def votes(lines, voting, restore_id=""):
+        return {str(at): NodeValues({key: lines[at]} if lines[at] else {}, {}, restore_id) for at in voting}
+
+    settings = adopt(NO_SETTINGS, votes(before, order), names, names).settings
+    for voting in order[:2], order, order:
+        settings = adopt(settings, votes(after, voting, "restore1"), names, names).settings
+    assert [settings.shared[key].value if key in settings.shared else own for own in after] == expected
 
 
 def test_edit_of_a_minority_undoes_no_later_command(make_cluster: Maker) -> None:
