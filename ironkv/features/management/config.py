@@ -267,8 +267,6 @@ class ConfigCommands(Feature):
         for name, parameter, text in request.replicated:
             if isinstance(parameter, Password) and name != HASHED_PASSWORD:
                 self._accounts.remember_password(text)
-                if text:
-                    self._in_effect.forget_own_password()
 
     @serves("CONFIG|RESETSTAT")
     def config_resetstat(self, client: Client, args: Args) -> Reply:

@@ -191,6 +191,13 @@ def is_edit(settings: ClusterSettings, node: NodeValues, key: str) -> bool:
     return _has_new_value(settings, node, key) and not _is_outdated(settings, node, key)
 
 
+def has_own_password(settings: ClusterSettings, node: NodeValues) -> bool:
+    """Return whether a node's `requirepass` is an edit, or is new to a cluster without a password."""
+    if settings.shared.get(PASSWORD) == DEFAULT:
+        return _has_new_value(settings, node, PASSWORD)
+    return is_edit(settings, node, PASSWORD)
+
+
 def _has_new_value(settings: ClusterSettings, node: NodeValues, key: str) -> bool:
     """Return whether a node's files have a value that the cluster has neither adopted nor left behind.
 
@@ -207,8 +214,16 @@ def _has_new_value(settings: ClusterSettings, node: NodeValues, key: str) -> boo
 
 def _is_outdated(settings: ClusterSettings, node: NodeValues, key: str) -> bool:
     """Return whether the cluster has changed a setting since the node first ran with its present files."""
+    entry = settings.shared.get(key, DEFAULT)
+    if entry.source is SettingSource.FILES and entry.of_files == DIFFERENT:  # a restore awaits more votes
+        return False
     seen, seen_with = _marks(settings, node, key)
     return seen in node.had and seen_with not in node.had
+
+
+def digests_of_files(settings: ClusterSettings) -> list[bytes]:
+    """Return what `NodeValues.had` records for a node that has all the cluster's values of the files."""
+    return [_digest(key, each.of_files) for key, each in settings.shared.items()]
 
 
 def digests_had(settings: ClusterSettings, node: NodeValues) -> set[bytes]:

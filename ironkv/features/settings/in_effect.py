@@ -14,7 +14,14 @@ from typing import Any
 
 from ironkv.config import cluster_values
 from ironkv.config.cluster_values import EVENTS, MAXCLIENTS, MAXMEMORY, PASSWORD, Values
-from ironkv.features.settings.edit_rules import NodeValues, adopt, anticipate_restore, digests_had, is_edit
+from ironkv.features.settings.edit_rules import (
+    NodeValues,
+    adopt,
+    anticipate_restore,
+    digests_had,
+    digests_of_files,
+    has_own_password,
+)
 from ironkv.features.settings.last_adopted import LastAdopted
 from ironkv.replication.events import Event
 from ironkv.replication.members.lineage import Lineage
@@ -59,19 +66,17 @@ class SettingsInEffect(Feature, Observer):
 
     @property
     def own(self) -> NodeValues:
-        return replace(self._own, restore_id=self._lineage.restore_id, had=tuple(self._last_adopted.digests))
+        had = self._last_adopted.digests
+        if (
+            not self.settings.cluster.enabled
+        ):  # it has had all its values, even if the record is lost
+            had = [*had, *digests_of_files(self.keyspace.tables.cluster_settings)]
+        return replace(self._own, restore_id=self._lineage.restore_id, had=tuple(had))
 
     def change_own(self, values: Values) -> None:
         """Change values on this node alone, as CONFIG SET does until an upgrade is finished."""
         self._own = replace(self._own, changed=self._own.changed | values)
         self.refresh()
-
-    def forget_own_password(self) -> None:
-        """Take back a `change_own` of `requirepass`, which CONFIG REWRITE would otherwise write."""
-        if PASSWORD in self._own.changed:
-            changed = {key: value for key, value in self._own.changed.items() if key != PASSWORD}
-            self._own = replace(self._own, changed=changed)
-            self.refresh()
 
     def note_adopted(self) -> None:
         """Record which of the cluster's values of the files this node has."""
@@ -97,7 +102,14 @@ class SettingsInEffect(Feature, Observer):
         }
         if not self.settings.cluster.enabled:
             keys |= {key for key, each in shared.items() if each.source is SettingSource.COMMAND} - {PASSWORD}
+        if self._has_password_of_user:  # an earlier CONFIG SET of an empty password no longer counts
+            keys.discard(PASSWORD)
         return keys - self.overrides.keys()
+
+    @property
+    def _has_password_of_user(self) -> bool:
+        """Whether the default user has a password of its own, which hides `requirepass`."""
+        return not self.keyspace.tables.users.get(DEFAULT_NAME, DEFAULT_USER).nopass
 
     def note_rewritten(self, keys: set[str]) -> None:
         """Take the values that CONFIG REWRITE has written as those of the files, unless a flag hides them."""
@@ -148,7 +160,7 @@ class SettingsInEffect(Feature, Observer):
         }
         # A new password holds on this node while the votes come in, as after a restart of all nodes. It holds
         # for good if the cluster has none, so that a node that was given a password is never open.
-        has_new_password = own.get(PASSWORD) and is_edit(cluster, self.own, PASSWORD)
+        has_new_password = own.get(PASSWORD) and has_own_password(cluster, self.own)
         if has_new_password and (self._expects_edit or not shared.get(PASSWORD)):
             shared.pop(PASSWORD, None)
         return {**own, **shared, **self.overrides}
@@ -200,7 +212,7 @@ class SettingsInEffect(Feature, Observer):
                 sources[key] = "" if each.value is None else names[each.source]
         if self.keyspace.tables.keyspace_events is not None:
             sources[EVENTS] = "command"
-        if not self.keyspace.tables.users.get(DEFAULT_NAME, DEFAULT_USER).nopass:
+        if self._has_password_of_user:
             sources[PASSWORD] = "user"
         elif not self._values.get(PASSWORD):
             sources[PASSWORD] = ""

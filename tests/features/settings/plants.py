@@ -37,7 +37,7 @@ PLANTS = (
     Plant(
         "settings: one node's first edit takes effect on that node",
         RULES,
-        "shared.setdefault(key, SharedSetting(SettingSource.FILES, None, None))",
+        "shared.setdefault(key, DEFAULT)",
         "pass",
         TESTS,
     ),
@@ -65,8 +65,8 @@ PLANTS = (
     Plant(
         "settings: the backup's password works until the votes are in",
         "features/settings/in_effect.py",
-        'if is_alone or self._lineage.restore_id not in ("", stored.restore_id):',
-        "if is_alone:",
+        'if self._lineage.restore_id not in ("", stored.restore_id):',
+        "if False:",
         TESTS,
     ),
     Plant(

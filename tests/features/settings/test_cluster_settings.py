@@ -306,6 +306,14 @@ def test_rewritten_file_undoes_no_later_command(make_cluster: Maker, tmp_path: P
     assert shown(cluster, "timeout") == ["200"] * size
 
 
+def test_standalone_server_takes_an_edit_back_without_its_record(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, 1, requirepass="first")
+    restart(cluster, requirepass="second")
+    (cluster.leader().persistence.directory.path / ADOPTED_FILE).unlink()
+    restart(cluster, requirepass="first")
+    assert valid(cluster, "default", "first", "second") == ["first"]
+
+
 # -- a restore
 
 
@@ -349,6 +357,30 @@ def test_one_file_without_the_password_does_not_open_a_restored_node(
     cluster.boot("node3").advance(5_000)
     accepts = cluster.nodes["node2"].features.authorizer.accepts
     assert [each for each in ("secret", "anything") if accepts(b"default", each.encode())] == expected
+
+
+@pytest.mark.parametrize("delay_ms", [0, 300])
+@pytest.mark.parametrize("own", ["of the backup", "another"])
+def test_password_in_one_restored_file_holds_for_that_node_alone(
+    make_cluster: Maker, own: str, delay_ms: int
+) -> None:
+    cluster = started(make_cluster, requirepass="of the backup")
+    for node in [*cluster.advance(2_500).nodes.values()]:
+        directory = node.persistence.directory
+        cluster.crash(node.id)
+        write_origins(directory.path, directory.incarnation, (), "restore1")
+        (directory.path / ADOPTED_FILE).unlink()
+    cluster.server = {"requirepass": own}
+    cluster.boot("node1")
+    cluster.server = {}
+    cluster.boot("node2")
+    if delay_ms:
+        cluster.elect("node1")
+    cluster.advance(delay_ms).boot("node3").elect("node1")
+    nodes = cluster.advance(5_000).nodes
+    is_open = [nodes[name].features.authorizer.accepts(b"default", b"anything") for name in cluster.names]
+    assert is_open == [False, True, True]
+    assert nodes["node1"].features.authorizer.accepts(b"default", own.encode())
 
 
 @pytest.mark.parametrize(("line", "expected"), [(20 << 20, 200 << 20), (50 << 20, 50 << 20)])
@@ -481,11 +513,11 @@ def test_command_wins_over_the_files_while_the_level_is_held(
 
 def test_later_password_ends_an_empty_one_of_the_held_level(make_cluster: Maker) -> None:
     cluster = before_upgrade(make_cluster, 1, 1, 1)
-    upgrade(cluster, "node1", timeout=1)
+    upgrade(cluster, "node1", timeout=1, requirepass="old")
     client = cluster.elect("node1").client()
+    assert client.ask("AUTH old") == [b"OK"]
     for password in b"", b"new":
         assert client.call(b"CONFIG", b"SET", b"requirepass", password) == b"OK"
-    assert "settings_from_node_command" not in health(cluster.leader())
     assert not cluster.leader().features.in_effect.keys_to_rewrite()
 
 
