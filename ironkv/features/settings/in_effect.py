@@ -67,9 +67,7 @@ class SettingsInEffect(Feature, Observer):
     @property
     def own(self) -> NodeValues:
         had = self._last_adopted.digests
-        if (
-            not self.settings.cluster.enabled
-        ):  # it has had all its values, even if the record is lost
+        if not self.settings.cluster.enabled:  # it has had all its values, even if the record is lost
             had = [*had, *digests_of_files(self.keyspace.tables.cluster_settings)]
         return replace(self._own, restore_id=self._lineage.restore_id, had=tuple(had))
 
