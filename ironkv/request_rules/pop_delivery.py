@@ -23,8 +23,8 @@ balancers close every connection with a reset. So only these cases count as proo
 In every other case, the element stays taken, as in Redis.
 
 A Celery worker leaves its next job unread while it waits for a commit on another connection, which is about
-half of the time. So redis-py on this machine gets a probe even without EOF, and the rest once it has read
-that byte. If it dies before that, the first case applies.
+half of the time. So redis-py on this machine gets a probe even without EOF, and the rest only directly
+after it has read one. If it dies before that, the first case applies.
 
 The rule covers a blocking pop that is its connection's last request (`may_return`). A pop that does not block
 may be meant to discard, and the later requests of a pipeline may rely on the pop.
@@ -42,6 +42,10 @@ RELAY_S: Final = 0.05
 LOOK_FIRST_S: Final = 0.005
 LOOK_MAX_S: Final = 0.5
 """Seconds between two looks at a probe after EOF. The time doubles from the first value to the second."""
+QUICK_LOOKS: Final = 6
+"""Looks at a probe that the client has to read, one in each turn of the event loop, before timers follow."""
+PROBES_MAX: Final = 4
+"""Number of such probes in front of one reply."""
 READER_LOOK_MIN_S: Final = 0.001
 READER_LOOK_MAX_S: Final = 0.01
 """Seconds between two looks at a probe that the client has to read. The client waits up to that long."""
@@ -109,12 +113,12 @@ class PopDelivery:
     """Follows the reply to one connection's latest pop, until the element is delivered or put back."""
 
     __slots__ = (
-        "_awaits_reader",
         "_call_later",
         "_held",
         "_is_long",
         "_is_unix_socket",
         "_pop",
+        "_probes_left",
         "_reads_late",
         "_receiver",
         "_unsent",
@@ -134,8 +138,8 @@ class PopDelivery:
         self._is_unix_socket = is_unix_socket
         self._reads_late = library.partition(b"(")[0] == LATE_READER and receiver.unread_by_peer() is not None
         """Whether the client has to read a probe before it gets the rest of each reply."""
-        self._awaits_reader = False
-        """Whether the client has yet to read that probe for the present pop."""
+        self._probes_left = 0
+        """Probes that the client may yet have to read for the present pop, including one that is out."""
         self._pop: TakenPop | None = None
         self._unsent = 0
         """Bytes of output up to the end of the pop's reply that have not passed `outgoing`."""
@@ -154,7 +158,7 @@ class PopDelivery:
             self.leave_taken()
         self._pop = pop
         self._unsent = unsent
-        self._awaits_reader = self._reads_late
+        self._probes_left = PROBES_MAX if self._reads_late else 0
         self._is_long = unsent >= LONG_REPLY_BYTES or pop.has_large_reply
         if not unsent:
             self.leave_taken()
@@ -173,10 +177,10 @@ class PopDelivery:
             return data
         assert self._receiver is not None
         if self._unsent > 1 and self._receiver.has_input_ended():
-            self._awaits_reader = False
+            self._probes_left = 0
             return self._probe(data, self._look_for_reset)
-        if self._unsent > 1 and self._awaits_reader:
-            return self._probe(data, self._look_for_reader)
+        if self._unsent > 1 and self._probes_left:
+            return self._probe(data, partial(self._look_quickly, QUICK_LOOKS))
         if len(data) == self._unsent:
             self._unsent = 0
             if self._is_long:
@@ -196,8 +200,8 @@ class PopDelivery:
 
     def stop_awaiting_reader(self) -> None:
         """Send the rest without waiting for the client to read, for example before a planned close."""
-        if self._awaits_reader:
-            self._awaits_reader = False
+        if self._probes_left:
+            self._probes_left = 0
             if self._held is not None:
                 self._end_probe(b"".join(self._held))
 
@@ -235,15 +239,32 @@ class PopDelivery:
         self._call_later(0.0, partial(look, self._held, 0.0))
         return data[:1]
 
-    def _look_for_reader(self, held: list[bytes], waited_s: float) -> None:
-        """See whether the client has read the probe in front of `held`."""
+    def _look_quickly(self, looks: int, held: list[bytes], waited_s: float) -> None:
+        """Send the rest if the client has only just read the probe in front of `held`, and so is alive."""
         if held is not self._held or self._receiver is None:
             return
-        if waited_s < READER_MAX_S and self._receiver.unread_by_peer():
+        if not self._receiver.unread_by_peer():
+            self.stop_awaiting_reader()
+        elif looks > 1:
+            self._call_later(0.0, partial(self._look_quickly, looks - 1, held, waited_s))
+        else:
+            self._call_later(READER_LOOK_MIN_S, partial(self._look_for_reader, held, waited_s))
+
+    def _look_for_reader(self, held: list[bytes], waited_s: float) -> None:
+        """Send another probe once the client has read the one in front of `held`.
+
+        The client may have been killed since, and its socket stays open while the kernel frees its memory.
+        """
+        if held is not self._held or self._receiver is None:
+            return
+        if waited_s >= READER_MAX_S:
+            self.stop_awaiting_reader()
+        elif self._receiver.unread_by_peer():
             delay_s = min(max(waited_s / 8, READER_LOOK_MIN_S), READER_LOOK_MAX_S)
             self._call_later(delay_s, partial(self._look_for_reader, held, waited_s + delay_s))
         else:
-            self.stop_awaiting_reader()
+            self._probes_left -= 1
+            self._end_probe(b"".join(held))
 
     def _look_for_reset(self, held: list[bytes], waited_s: float) -> None:
         """See whether a client that has sent EOF has accepted the probe in front of `held`."""

@@ -31,8 +31,15 @@ PLANTS = (
     Plant(
         "returned pops: a worker that does not read gets the whole reply",
         "request_rules/pop_delivery.py",
-        "if waited_s < READER_MAX_S and self._receiver.unread_by_peer():",
-        "if False:",
+        "if not self._receiver.unread_by_peer():",
+        "if True:",
+        RETURNS,
+    ),
+    Plant(
+        "returned pops: a probe that was read long ago counts as a sign of life",
+        "request_rules/pop_delivery.py",
+        "self._probes_left -= 1",
+        "self._probes_left = 0",
         RETURNS,
     ),
     Plant(

@@ -235,6 +235,17 @@ def test_job_returns_if_redis_py_leaves_between_its_probe_and_the_rest(site, end
     assert site.jobs() == JOBS
 
 
+def test_job_returns_if_the_socket_of_a_killed_redis_py_closes_late(site):
+    worker = busy_worker(site)
+    site.cluster.advance(50)
+    worker.end.resume_reading()
+    site.cluster.settle()
+    worker.end.pause_reading()  # it is killed after it has read its probe
+    site.cluster.advance(50)
+    worker.reset()
+    assert site.jobs() == JOBS
+
+
 @pytest.mark.parametrize("half_closes", [False, True])
 def test_redis_py_that_reads_late_gets_its_job_and_keeps_it(site, half_closes):
     worker = busy_worker(site)
