@@ -166,6 +166,19 @@ def test_saved_files_of_all_nodes_undo_no_later_command(make_cluster: Maker, tmp
     assert ask(cluster, "ACL USERS") == [[b"app", b"default"]]
 
 
+def test_late_vote_for_saved_files_undoes_no_later_command(make_cluster: Maker, tmp_path: Path) -> None:
+    file = tmp_path / "users.acl"
+    file.write_text(f"user {APP}\n")
+    cluster = started(make_cluster, aclfile=str(file))
+    ask(cluster, "ACL SETUSER bob on >p")
+    saved = {**cluster.leader().keyspace.tables.users}
+    assert ask(cluster, "ACL DELUSER bob") == [1]
+    for name in "node2", "node3":
+        cluster.nodes[name].features.edited_users.note_saved(saved)
+    cluster.advance(2_500)
+    assert ask(cluster, "ACL USERS") == [[b"app", b"default"]]
+
+
 def test_edit_closes_the_logins_of_the_password_that_it_removes(make_cluster: Maker) -> None:
     cluster = started(make_cluster, users=f"{APP} >new")
     restart(cluster, "node2", users=NEW_APP)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from ironkv.proxy.cluster.returns import ProxyReturns
 from ironkv.request_rules.pop_delivery import READER_MAX_S
 from ironkv.state.tables import sessions
 from ironkv.state.tables.sessions import KEPT_MS
@@ -342,6 +343,19 @@ def test_return_happens_once_although_its_answer_is_lost(site):
     assert cluster.leader().id != "node2"
     assert site.jobs() == JOBS
     assert [*cluster.leader().keyspace.tables.popped_keys.returned] == [1]
+
+
+@ONE_WAY
+def test_repeated_request_returns_no_second_copy(site, monkeypatch):
+    put_back = ProxyReturns.put_back
+
+    def ask_twice(returns, group, user):
+        returns._errands.append(([*group.request(b"SESSION-RETURN"), user], None))
+        put_back(returns, group, user)
+
+    monkeypatch.setattr(ProxyReturns, "put_back", ask_twice)
+    site.pop_in_flight("BLPOP jobs 0")
+    assert site.jobs() == JOBS
 
 
 @pytest.mark.sweep
