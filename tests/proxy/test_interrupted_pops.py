@@ -79,6 +79,21 @@ def test_a_job_whose_pop_waits_for_hanging_disks_arrives(
     assert app.take() == [[b"jobs", JOB]]
 
 
+def test_a_job_that_is_being_moved_arrives(proxy: VirtualProxy, app: Application) -> None:
+    """Unlike the reply to a pop, a large reply to a move exists only on the link."""
+    replacement = Replacement(proxy)
+    app.ask("BLMOVE jobs taken LEFT LEFT 0")
+    link = proxy.ends_to("node2")[-1]
+    link.is_cut = True
+    proxy.cluster.leader().client().ask(b"RPUSH jobs " + JOB)
+    replacement.step()
+    proxy.cluster.advance(150)
+    link.is_cut = False
+    link.wake()
+    proxy.cluster.advance(500)
+    assert app.take() == [JOB]
+
+
 def test_a_pop_that_finds_nothing_waits_in_the_new_proxy(proxy: VirtualProxy, app: Application) -> None:
     app.send("BLPOP jobs 0")
     replace(proxy).client().ask(b"RPUSH jobs " + JOB)

@@ -2,6 +2,7 @@
 
 from itertools import permutations
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -9,6 +10,7 @@ from ironkv.config.cluster_values import ADOPTED_FILE, decoded, encoded, overrid
 from ironkv.config.settings import OF_CLUSTER, ConfigError, Settings
 from ironkv.config.sources import load
 from ironkv.features.settings import edited_settings, in_effect
+from ironkv.features.settings.ballot import Ballot
 from ironkv.features.settings.edit_rules import NodeValues, adopt
 from ironkv.state.tables.cluster_settings import NO_SETTINGS
 from ironkv.storage.origins import write_origins
@@ -66,6 +68,21 @@ def test_edit_needs_a_majority_and_an_old_file_follows(make_cluster: Maker, firs
     assert shown(cluster, "timeout") == ["300"] * 3
     (finding,) = findings(cluster)
     assert finding.startswith("node1 follows the cluster, although its files have another server.timeout")
+
+
+def test_command_does_not_overtake_the_votes_for_an_earlier_edit(make_cluster: Maker) -> None:
+    cluster = started(make_cluster, timeout=100)
+    # The command arrives before the nodes have looked at their new files.
+    with (
+        mock.patch.object(Ballot, "vote_if_due"),
+        mock.patch.object(in_effect.SettingsInEffect, "note_adopted"),
+    ):
+        restart(cluster, timeout=200)
+        client = cluster.leader().client().send("CONFIG SET timeout 300")
+        cluster.advance(100)
+    cluster.advance(2_500)
+    assert client.take() == [b"OK"]
+    assert shown(cluster, "timeout") == ["300"] * 3
 
 
 @pytest.mark.parametrize("size", [1, 3])
