@@ -23,8 +23,10 @@ Together with the modules of the clients, `membership` and `cycles`, the simulat
 """
 
 from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
+from unittest import mock
 from zlib import crc32
 
 from ironkv.errors import CommandError, FatalError, InvariantViolation, NotAvailable, OutOfSpace
@@ -72,6 +74,8 @@ class Checks:
         """For each entry the term of the first node that applied it: that of its commit, or a later one."""
         self.replies: dict[int, int] = {}
         """Checksum of the replies to the commands of an entry, from the first node that applied it."""
+        self.first_kept_ms: dict[tuple[Any, ...], int] = {}
+        """Cluster time at which the first reply of each request group was stored, by its ticket."""
         self.states: dict[int, bytes] = {}
         """Digest of the state at an index, from the snapshots."""
         self.configurations = [(0, Configuration(frozenset(cluster.founders)))]
@@ -389,6 +393,18 @@ class Checks:
                 counted <= recorders, "the replies of a request group that has ended still count as in flight"
             )
 
+    def noting_kept_replies(self) -> AbstractContextManager[object]:
+        """Return a context in which `first_kept_ms` is filled."""
+        keep = sessions.Sessions.keep
+
+        def noted(
+            table: Any, ticket: Any, user: bytes, first: int, replies: Any, stamp_ms: int, *pop: Any
+        ) -> None:
+            self.first_kept_ms.setdefault(tuple(ticket), stamp_ms)
+            keep(table, ticket, user, first, replies, stamp_ms, *pop)
+
+        return mock.patch.object(sessions.Sessions, "keep", noted)
+
     def _watch_resumed_runs(self, computer: Computer, forwarder: Forwarder) -> None:
         """Check that a resumed run gets all its replies. The history shows whether they are the true ones."""
         resumed = forwarder._resumed
@@ -403,7 +419,10 @@ class Checks:
             )
             state = forwarder._group.keyspace
             known = None if run.ticket is None else state.tables.sessions.newest(run.ticket)
-            is_old = known is not None and state.stamp_ms >= known.stamp_ms + KEPT_MS  # a clock was far ahead
+            kept_at_ms = inf if known is None else known.stamp_ms
+            # The clock may also have jumped between two replies of the group.
+            kept_at_ms = min(kept_at_ms, self.first_kept_ms.get(run.ticket, inf))
+            is_old = state.stamp_ms >= kept_at_ms + KEPT_MS  # a clock was far ahead
             may_lack = is_tight or is_old or self.cluster.planted
             must(is_whole or may_lack, f"{computer.name} lacks a kept reply: {kept}")
             resumed(forwarded, run, kept)
