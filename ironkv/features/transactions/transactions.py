@@ -258,7 +258,7 @@ class Transactions(Feature):
             except CommandError as error:
                 return self._abort(client, error.as_reply())
         if self.group.proposals.credit < 0:  # the write that has exceeded it may have filled the node
-            self._admission.refresh_space_error()
+            self._admission.memory.current.recheck()
         if self._admission.is_short and self._stops_for_lack_of_space(client, queue):
             return True
         if WRITE not in queue.routes and not (leading and (queue.has_script or client.next_reply_is_kept)):

@@ -105,6 +105,17 @@ def shop(make_shop):
     return make_shop()
 
 
+@pytest.mark.parametrize("declares", [False, True], ids=["push", "transaction"])
+def test_next_job_is_refused_after_one_write_has_filled_the_last_tenth(shop, declares):
+    queue = Celery("mail")
+    assert not shop.fill(queue, jobs=8)
+    shop.work([words("RPUSH", "catalog", *range(2_000))])
+    shop.cluster.advance(1_000)
+    shop.work([[b"RPUSH", b"catalog", Random(0).randbytes(int(0.95 * LIMIT) - shop.used)]])
+    reply = shop.send(shop.producer, [*queue.add(99, 100), *queue.declare() * declares])
+    assert "takes no new jobs" in error_of(reply)
+
+
 def free_space(monkeypatch, shop, megabytes, names=None):
     def free_bytes(path):
         return int(megabytes * (1 << 20)) if names is None or path.name in names else 1 << 40

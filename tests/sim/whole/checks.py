@@ -74,8 +74,8 @@ class Checks:
         """For each entry the term of the first node that applied it: that of its commit, or a later one."""
         self.replies: dict[int, int] = {}
         """Checksum of the replies to the commands of an entry, from the first node that applied it."""
-        self.first_kept_ms: dict[tuple[Any, ...], int] = {}
-        """Cluster time at which the first reply of each request group was stored, by its ticket."""
+        self.expired_replies: dict[tuple[Any, ...], int] = {}
+        """By ticket, the number of replies that had expired when a later one of their group was stored."""
         self.states: dict[int, bytes] = {}
         """Digest of the state at an index, from the snapshots."""
         self.configurations = [(0, Configuration(frozenset(cluster.founders)))]
@@ -394,13 +394,15 @@ class Checks:
             )
 
     def noting_kept_replies(self) -> AbstractContextManager[object]:
-        """Return a context in which `first_kept_ms` is filled."""
+        """Return a context in which `expired_replies` is filled."""
         keep = sessions.Sessions.keep
 
         def noted(
             table: Any, ticket: Any, user: bytes, first: int, replies: Any, stamp_ms: int, *pop: Any
         ) -> None:
-            self.first_kept_ms.setdefault(tuple(ticket), stamp_ms)
+            group = table.newest(sessions.Ticket(*ticket))
+            if group is not None and group.number == ticket[2] and stamp_ms >= group.stamp_ms + KEPT_MS:
+                self.expired_replies[tuple(ticket)] = first  # a clock has jumped between the two
             keep(table, ticket, user, first, replies, stamp_ms, *pop)
 
         return mock.patch.object(sessions.Sessions, "keep", noted)
@@ -413,16 +415,14 @@ class Checks:
 
         def watched(forwarded: Any, run: Any, kept: Any) -> None:
             self.cluster.tell(f"{computer.name} resumes {run.ticket}: {kept}")
+            expired = self.expired_replies.get(run.ticket, 0)
             is_whole = kept is not None and all(
                 wire is not None or (isinstance(sent, ForwardedCommand) and sent.command.may_reveal_secret)
-                for wire, sent in zip(kept, run.requests, strict=False)
+                for wire, sent in zip(kept[expired:], run.requests[expired:], strict=False)
             )
             state = forwarder._group.keyspace
             known = None if run.ticket is None else state.tables.sessions.newest(run.ticket)
-            kept_at_ms = inf if known is None else known.stamp_ms
-            # The clock may also have jumped between two replies of the group.
-            kept_at_ms = min(kept_at_ms, self.first_kept_ms.get(run.ticket, inf))
-            is_old = state.stamp_ms >= kept_at_ms + KEPT_MS  # a clock was far ahead
+            is_old = known is not None and state.stamp_ms >= known.stamp_ms + KEPT_MS  # a clock was far ahead
             may_lack = is_tight or is_old or self.cluster.planted
             must(is_whole or may_lack, f"{computer.name} lacks a kept reply: {kept}")
             resumed(forwarded, run, kept)
