@@ -30,6 +30,8 @@ FIRST_PORT: Final = 6379
 START: Final = "ironkv cluster start"
 """What the README's `./start_cluster.sh start` runs once it has installed IronKV."""
 PROMPT: Final = "$ "
+_NOT_RUN: Final = re.compile(r"<!-- not run here: tests/[^\n]*\n```.*?\n```\n", re.DOTALL)
+"""A block that a test checks, such as an example whose output needs an application."""
 KILLED: Final = "killed the leader"
 """Line that the README's command prints when it has sent the signal."""
 
@@ -75,6 +77,7 @@ def prepare_checkout(folder: Path, port: int = FIRST_PORT) -> str:
 
 
 def commands_in(text: str) -> list[str]:
+    text = _NOT_RUN.sub("", text)
     return [line.removeprefix(PROMPT) for line in text.splitlines() if line.startswith(PROMPT)]
 
 
