@@ -22,9 +22,9 @@ balancers close every connection with a reset. So only these cases count as proo
 
 In every other case, the element stays taken, as in Redis.
 
-A Celery worker leaves its next job unread while it waits for a commit on another connection, which is about
-half of the time. So redis-py on this machine gets a probe even without EOF, and the rest only directly
-after it has read one. If it dies before that, the first case applies.
+A Celery worker leaves its next job unread while it waits for a commit on another connection. So redis-py
+on this machine gets a probe even without EOF, and the rest only directly after it has read one. If it dies
+before that, the first case applies.
 
 The rule covers a blocking pop that is its connection's last request (`may_return`). A pop that does not block
 may be meant to discard, and the later requests of a pipeline may rely on the pop.
