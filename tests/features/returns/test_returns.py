@@ -3,7 +3,7 @@
 import pytest
 
 from ironkv.proxy.cluster.returns import ProxyReturns
-from ironkv.request_rules.pop_delivery import READER_MAX_S
+from ironkv.request_rules.pop_delivery import PROBES_MAX, READER_MAX_S
 from ironkv.state.tables import sessions
 from ironkv.state.tables.sessions import KEPT_MS
 from tests.features.returns.workers import Site, Worker
@@ -245,6 +245,18 @@ def test_job_returns_if_the_socket_of_a_killed_redis_py_closes_late(site):
     site.cluster.advance(50)
     worker.reset()
     assert site.jobs() == JOBS
+
+
+def test_redis_py_that_reads_each_probe_late_gets_the_rest_after_the_last_one(site):
+    worker = busy_worker(site)
+    for _ in range(PROBES_MAX):
+        assert worker.theirs.get_write_buffer_size() == 1
+        worker.end.resume_reading()
+        site.cluster.settle()
+        worker.end.pause_reading()
+        site.cluster.advance(50)
+    assert worker.theirs.get_write_buffer_size() == len(b"*2\r\n$4\r\njobs\r\n$1\r\na\r\n") - PROBES_MAX
+    assert read_on(site, worker) == [[b"jobs", b"a"]]
 
 
 @pytest.mark.parametrize("half_closes", [False, True])
