@@ -36,11 +36,18 @@ def test_each_exception_names_cells_that_exist() -> None:
         assert {*excuse.faults} <= FAULTS.keys()
 
 
-@pytest.mark.parametrize(("harm", "allowed"), [("lost", 3), ("reserved", 3), ("repeated", 7), ("exits", 2)])
+@pytest.mark.parametrize(("harm", "allowed"), [("lost", 2), ("reserved", 3), ("repeated", 7), ("exits", 2)])
 def test_defaults_may_exceed_redis_only_by_the_requests_in_flight(harm: str, allowed: int) -> None:
     on_redis = UNHARMED._replace(**{harm: 2})
     assert not problems_with_defaults("BLPOP", "none", UNHARMED._replace(**{harm: allowed}), on_redis)
     assert problems_with_defaults("BLPOP", "none", UNHARMED._replace(**{harm: allowed + 1}), on_redis)
+
+
+def test_with_defaults_a_job_may_be_lost_only_where_an_exception_lets_it() -> None:
+    lost = UNHARMED._replace(lost=1)
+    assert not problems_with_defaults("BLPOP", "proxy-gone", lost, UNHARMED)
+    assert problems_with_defaults("BLPOP", "proxy-gone", UNHARMED._replace(lost=2), lost)
+    assert problems_with_defaults("BLPOP", "no-majority", lost, UNHARMED)
 
 
 def test_with_defaults_a_worker_may_exit_only_where_an_exception_lets_it() -> None:

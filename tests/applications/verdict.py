@@ -164,14 +164,15 @@ def _excused(application: str, fault: str, counts: Counts) -> dict[str, int]:
 def problems_with_defaults(application: str, fault: str, counts: Counts, on_redis: Counts) -> list[str]:
     """Apply the second rule: with a library's defaults, no more goes wrong than on Redis.
 
-    It is chance which requests are in flight when a fault begins. So the worker may lose one more fetch, and
-    each job that it held or that was being sent may run once more. None of that grows with the duration.
+    It is chance which requests are in flight when a fault begins. So one more fetch may stay reserved, and
+    each job that the worker held or that was being sent may run once more. None of that grows with the
+    duration. A pop whose client has given up is returned, so only an exception allows more lost jobs.
     """
     workload = WORKLOADS[application]
     # If a worker can exit even with the guide's settings, it is chance whether it does so on Redis.
     excused = _excused(application, fault, counts)
     limits = {
-        "lost": on_redis.lost + workload.fetch,
+        "lost": max(on_redis.lost, excused["lost"]),
         "reserved": max(on_redis.reserved + workload.fetch, excused["reserved"]),
         "repeated": on_redis.repeated + counts.in_flight + workload.in_hand,
         "exits": max(on_redis.exits, excused["exits"]),
