@@ -110,13 +110,14 @@ class CommitTimes:
     def _begin_trial(self, now: float) -> None:
         times = sorted(self._baseline)
         median, p95, p99 = (times[len(times) * percentile // 100] for percentile in (50, 95, 99))
+        # Among a few hundred commits, two or three outliers can put the 99th percentile far too high, and
+        # would then excuse all commits that the spare has delayed.
+        self.limit_ms = RISE_MAX * min(p99, 2 * p95)
         self._limits = (
             _PercentileLimit(MEDIAN_RISE_MAX * median, gain=MEDIAN_STEP, cost=MEDIAN_STEP),
             _PercentileLimit(RISE_MAX * p95, gain=1, cost=20),
-            _PercentileLimit(RISE_MAX * p99, gain=1, cost=100),
+            _PercentileLimit(self.limit_ms, gain=1, cost=100),
         )
-        # Among a few hundred commits, two or three outliers can put the 99th percentile far too high.
-        self.limit_ms = RISE_MAX * min(p99, 2 * p95)
         self._commits = 0
         self._trial_until = now + TRIAL_MS
 

@@ -61,10 +61,11 @@ def test_spikes_raise_the_p99_by_at_most_a_fifth(spike_share):
     assert ratio <= 1.2
 
 
-def test_a_trial_ends_if_the_spare_must_rescue_one_commit_in_150():
+@pytest.mark.parametrize("outliers", [0, 3])
+def test_a_trial_ends_if_the_spare_must_rescue_one_commit_in_150(outliers):
     times = CommitTimes(BASELINE_COMMITS)
-    for _ in range(BASELINE_COMMITS):
-        times.record(1.0, 0.0)
+    for number in range(BASELINE_COMMITS):
+        times.record(20.0 if number < outliers else 1.0, 0.0)
     for _ in range(2):
         for _ in range(149):
             times.record(1.0, 0.0)
