@@ -169,7 +169,7 @@ def problems_with_defaults(application: str, fault: str, counts: Counts, on_redi
     duration. A pop whose client has given up is returned, so only an exception allows more lost jobs.
     """
     workload = WORKLOADS[application]
-    # If a worker can exit even with the guide's settings, it is chance whether it does so on Redis.
+    # If a harm can happen even with the guide's settings, it is chance whether it does so on Redis.
     excused = _excused(application, fault, counts)
     limits = {
         "lost": max(on_redis.lost, excused["lost"]),
