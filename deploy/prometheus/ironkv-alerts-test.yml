@@ -107,7 +107,7 @@ tests:
           - exp_labels: {severity: warning, job: ironkv, shard: s2}
             exp_annotations:
               summary: The backlog is so large that new jobs are refused, or will be within four hours
-              description: "Run `ironkv doctor` to see which queue it is. Start or add workers, which can drain even a full node. Otherwise queue fewer jobs, or raise maxmemory."
+              description: "Run `ironkv doctor` to see what fills the store. If it is a queue, start or add workers. Otherwise delete other data, or raise the limit."
 
   - name: only the clusters whose backups have stopped fire, 26 hours after the newest backup that any node knows
     interval: 5m

@@ -54,7 +54,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The backlog is so large that new jobs are refused, or will be within four hours"
-          description: "Run `ironkv doctor` to see which queue it is. Start or add workers, which can drain even a full node. Otherwise queue fewer jobs, or raise maxmemory."
+          description: "Run `ironkv doctor` to see what fills the store. If it is a queue, start or add workers. Otherwise delete other data, or raise the limit."
       - alert: IronKVQueueFailing
         expr: max by (job, shard) (ironkv_findings{level="warning", subject="failing jobs"}) > 0
         for: 1m

@@ -16,6 +16,8 @@ Read the files in this order:
     noops           answers a write that changes nothing like a read
     admission       the leader's check that a write is within the limits of memory and CPU time
     triage          the order in which a leader that is nearly full refuses jobs and other data
+    scarcity        how short that leader is of memory or disk space
+    job_room        the memory or disk space that a full leader opens for each job that it hands out
     dry_runs        measures a costly write on a private view of the data before the write is logged
     shortcut        the fast path for GETs, for empty pops, and for pipelines of one write command
     server          builds and holds all of these components

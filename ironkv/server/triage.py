@@ -1,11 +1,11 @@
 """Triage: the order in which a leader refuses writes when it runs short of memory or disk space.
 
 Suppose that a backlog of jobs has filled `maxmemory`. If all new data were refused alike, no worker could
-take a job, because reserving one needs memory, too. So the leader refuses new jobs first, other new data
-next, and the work on existing jobs last (design/costs-and-memory.md).
+take a job, because reserving one needs memory, too. So the leader refuses new jobs first, and each job that
+it hands out opens room for all other writes (`job_room`, design/costs-and-memory.md).
 
 The core does not know what a job is. It asks the `JobRule`, which the module `queues` provides, and only
-while the node is short (`Admission.is_short`). Without a rule, the only limit is `Admission.space_error`.
+while the node is short (`Admission.is_short`). Without a rule, the room stays closed.
 """
 
 from collections.abc import Sequence
@@ -13,13 +13,15 @@ from enum import Enum, auto
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
-from ironkv.errors import NotAvailable, OutOfSpace
+from ironkv.errors import MACHINE_IS_FULL, NotAvailable, OutOfSpace
 from ironkv.replication.group import Group
 from ironkv.resp.replies import Reply
 from ironkv.server.extension_point import ExtensionPoint
+from ironkv.server.job_room import JobRoom
+from ironkv.server.scarcity import Scarcity
 from ironkv.state.commands.reply_future import ReplyFuture
 from ironkv.state.commands.table import Args, Command
-from ironkv.system.fill import EXHAUSTED, NEARLY_FULL
+from ironkv.system.fill import FULL, NEARLY_FULL, SpaceLimit
 
 HELD_S: Final = 0.1
 """Seconds until a fetch that is held back gets its reply. A worker would otherwise ask in a tight loop."""
@@ -28,24 +30,15 @@ type Requests = Sequence[tuple[Command, Args]]
 """One write, or the commands of one transaction."""
 
 
-class Scarcity(NamedTuple):
-    """How short a leader is of the memory or of the disk space, whichever is scarcer."""
-
-    fill: float = 0.0
-    """On the scale of `system.fill`."""
-    is_disk: bool = False
-    capacity: int = 0
-    """Bytes of data, as in `used_memory`, that the node holds when it is full."""
-    margin: int = 0
-    """Bytes of requests that would use up the margin."""
-
-
 class Ruling(Enum):
-    """Whether `Admission.space_error` applies to a request."""
+    """How far a request may go into the margin."""
 
+    NEW_JOB = auto()
+    """Not at all."""
     AS_USUAL = auto()
-    SPARED = auto()
-    """The request is work on an existing job, and may use the margin."""
+    """As far as the room is open."""
+    OWN = auto()
+    """To the end. The request is a job library's own."""
 
 
 class HeldFetch(NamedTuple):
@@ -57,16 +50,22 @@ class HeldFetch(NamedTuple):
 class JobRule(Protocol):
     """What triage needs to know about job queues. `sender` is a client's id, and `index` its database."""
 
+    def has_queues(self) -> bool:
+        """Return whether a job library is known to use this node."""
+
+    def has_running_jobs(self) -> bool:
+        """Return whether the last look at the queues has found a worker that may be running a job."""
+
     def knows(self, requests: Requests, index: int) -> bool:
         """Return whether the last command may be of a job library. It has the others in front of it."""
 
     def judge(
-        self, sender: object, requests: Requests, index: int, scarcity: Scarcity, *, may_hold: bool
+        self, sender: object, requests: Requests, index: int, room: JobRoom, *, may_hold: bool
     ) -> Ruling | HeldFetch | OutOfSpace:
-        """Decide about a request that is about to be logged. A fetch that passes takes its turn."""
+        """Decide about a request that is about to be logged, and tell `room` about its jobs."""
 
-    def spares(self, sender: object, requests: Requests, index: int, scarcity: Scarcity) -> bool:
-        """Return whether a request that has passed `judge` may use the margin now that it runs."""
+    def spares(self, sender: object, requests: Requests, index: int) -> bool:
+        """Return whether a request that has passed `judge` may use the whole margin now that it runs."""
 
 
 class Triage:
@@ -75,12 +74,36 @@ class Triage:
     def __init__(self, group: Group) -> None:
         self._group = group
         self.rule = ExtensionPoint[JobRule]("Triage.rule")
-        self.scarcity = Scarcity()
-        """Result of the last measurement. `Admission` keeps it up to date."""
+        self.room = JobRoom()
+        self._refusal: NotAvailable | None = None
+        """The error for commands that add data if the room were closed."""
+
+    def note(self, scarcity: Scarcity, refusal: NotAvailable | None) -> None:
+        """Note a measurement, and the error that `maxmemory` or the disk has for commands that add data."""
+        self.room.follow(scarcity)
+        self._refusal = refusal
+        if not self._group.leading:
+            self.room.close()
+        elif self.has_queues:
+            if self.rule.current.has_running_jobs():
+                self.room.note_running_job()
+            # Without a queue, the machine needs no margin, and takes writes for as long as they fit.
+            if refusal is None and scarcity.limit is SpaceLimit.MACHINE and scarcity.fill > FULL:
+                self._refusal = MACHINE_IS_FULL
+
+    @property
+    def space_error(self) -> NotAvailable | None:
+        """Error for commands that add data and are not a job library's, or None if they pass."""
+        return None if self.room.takes_any_write else self._refusal
 
     @property
     def _applies(self) -> bool:
-        return self.scarcity.fill >= NEARLY_FULL and self.rule.is_provided and self._group.leading
+        return self.room.scarcity.fill >= NEARLY_FULL and self.rule.is_provided and self._group.leading
+
+    @property
+    def has_queues(self) -> bool:
+        """Whether this node is a leader that is short, and has job queues."""
+        return self._applies and self.rule.current.has_queues()
 
     def concerns(self, requests: Requests, index: int) -> bool:
         """Return whether `judge` must decide about the last command, together with its whole transaction."""
@@ -88,22 +111,25 @@ class Triage:
 
     def judge(
         self, sender: object, requests: Requests, index: int, *, may_hold: bool = True
-    ) -> Ruling | HeldFetch | NotAvailable:
-        """Return the verdict on a request. Without `may_hold`, its sender cannot be told to find nothing."""
-        if not self._applies:
-            return Ruling.AS_USUAL
-        ruling = self.rule.current.judge(sender, requests, index, self.scarcity, may_hold=may_hold)
-        return Ruling.AS_USUAL if ruling is Ruling.SPARED and self._is_exhausted else ruling
+    ) -> HeldFetch | NotAvailable | None:
+        """Return why a request must not run, or None. Only with `may_hold` can a fetch be held back."""
+        ruling: Ruling | HeldFetch | OutOfSpace = Ruling.AS_USUAL
+        if self._applies:
+            ruling = self.rule.current.judge(sender, requests, index, self.room, may_hold=may_hold)
+        if not isinstance(ruling, Ruling):
+            return ruling
+        if ruling is Ruling.NEW_JOB:
+            return self._refusal
+        if ruling is Ruling.OWN and self.room.takes_own_writes:
+            return None
+        error = self.space_error
+        return error if any(command.is_refused_for(error) for command, _ in requests) else None
 
     def spares(self, sender: object, requests: Requests, index: int) -> bool:
-        """Return whether a request on a draft may add data in spite of `Admission.space_error`."""
-        if not self._applies or self._is_exhausted:
-            return False
-        return self.rule.current.spares(sender, requests, index, self.scarcity)
-
-    @property
-    def _is_exhausted(self) -> bool:
-        return self.scarcity.fill >= EXHAUSTED
+        """Return whether a request on a draft may add data in spite of `space_error`."""
+        return (
+            self._applies and self.room.takes_own_writes and self.rule.current.spares(sender, requests, index)
+        )
 
     def delayed_reply(self, held: HeldFetch) -> ReplyFuture:
         """Return the future reply to a fetch that is held back."""

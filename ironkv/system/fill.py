@@ -3,17 +3,30 @@
     0            0.9            1                        2
     | enough     | last tenth   | margin                 | exhausted
 
-At 1, the node refuses commands that add data. For the memory, that is `maxmemory`, and the margin is the one
-above it. For the disk, the margin is half of `disk.reserve`.
+At 1, the node is full. Only the jobs of a queue can take it further (`server.job_room`).
+`server.scarcity` says where the margin of each limit begins and ends.
 """
 
+from enum import Enum
 from typing import Final
 
 NEARLY_FULL: Final = 0.9
 """Fill from which a node refuses new jobs for a long queue."""
 FULL: Final = 1.0
-"""Fill from which a node refuses all new data, and only the workers of job queues may still add some."""
-NEARLY_EXHAUSTED: Final = 1.95
-"""Fill from which no job may begin, because the rest of the margin is needed to finish those that run."""
+"""Fill from which a node refuses all new jobs, and other new data unless jobs have been handed out."""
 EXHAUSTED: Final = 2.0
-"""Fill from which not even a worker may add data."""
+"""The end of the margin."""
+
+
+class SpaceLimit(Enum):
+    """A limit that can make a node full."""
+
+    MAXMEMORY = "OOM command not allowed:", "memory", "raise maxmemory"
+    MACHINE = "OOM command not allowed:", "machine's memory", "add memory"
+    QUOTA = "MISCONF", "disk quota", "raise disk.quota"
+    DISK = "MISCONF", "disk", "add disk space"
+
+    def __init__(self, error_code: str, noun: str, remedy: str) -> None:
+        self.error_code = error_code
+        self.noun = noun
+        self.remedy = remedy

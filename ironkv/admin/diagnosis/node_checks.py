@@ -16,7 +16,7 @@ from ironkv.admin.diagnosis.findings import (
     trouble,
     warning,
 )
-from ironkv.admin.diagnosis.node_status import LEADER, RECENTLY, NodeStatus, fields
+from ironkv.admin.diagnosis.node_status import LEADER, RECENTLY, NodeStatus, fields, leader_of
 from ironkv.system.progress import AWAITS_FOUNDING, progress_of
 from ironkv.system.units import duration, size
 
@@ -52,12 +52,13 @@ STARTS_MAX: Final = 4
 def judge(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     cause = cause_of_delays(nodes)
     progress, followers, waits = (partial(each, cause=cause) for each in (_progress, _followers, _waits))
+    writes, maxmemory = (partial(each, leader=leader_of(nodes)) for each in (_writes, _maxmemory))
     for node in nodes:
         if node.loading:
             checks = [_loading]
         else:
             checks = [
-                _membership, _replicas, _writes, _maxmemory, _storage, progress, followers,
+                _membership, _replicas, writes, maxmemory, _storage, progress, followers,
                 _standby, _blocked_clients, waits, _clients, _internal_error, _starts, _warm_up, _damage,
                 _unpacking,
             ]  # fmt: skip
@@ -153,13 +154,15 @@ def _replicas(node: NodeStatus) -> Iterator[Finding]:
         ).about(name)
 
 
-def _writes(node: NodeStatus) -> Iterator[Finding]:
+def _writes(node: NodeStatus, leader: NodeStatus | None) -> Iterator[Finding]:
     if node.info.get("host_data_in_place") == "0":
         return  # the finding "data directory" has the remedy
     reason = node.info.get("ironkv_writes_refused", "no")
     if reason != "no":
         if "maxmemory" in reason:
             advice = f"Delete keys, or {RAISE_MAXMEMORY}"
+        elif "free memory" in reason:
+            advice = "Delete keys, or add memory to the machines or containers"
         elif "quota" in reason:
             advice = "Delete keys, or raise disk.quota in its settings and restart it"
         elif "map size" in reason:
@@ -169,7 +172,7 @@ def _writes(node: NodeStatus) -> Iterator[Finding]:
         else:
             advice = f"Free up space on its disk, or delete keys. {FULL_DISK_GUIDE}"
         if "map size" not in reason and not node.journal_waits:
-            advice = _workers_first(node, advice)
+            advice = _workers_first(leader or node, advice)
         yield trouble("writes", f"{node.id} refuses commands that add data: {reason}. {advice}")
     elif node.journal_waits:
         yield trouble("writes", f"{node.id}: a write is waiting for disk space. Free up space on its disk")
@@ -182,14 +185,14 @@ def _writes(node: NodeStatus) -> Iterator[Finding]:
 
 
 def _workers_first(node: NodeStatus, advice: str) -> str:
-    """Return the advice about a full node. It begins with the workers if jobs take much of the space."""
+    """Return the advice about a full node. It begins with the workers if they can free much of the space."""
     if not (queue := node.info.get("queues_longest")):
         return advice
     otherwise = advice[0].lower() + advice[1:]
     return f"Start workers for the queue {queue}: they can drain even a full node. Otherwise {otherwise}"
 
 
-def _maxmemory(node: NodeStatus) -> Iterator[Finding]:
+def _maxmemory(node: NodeStatus, leader: NodeStatus | None) -> Iterator[Finding]:
     """Check the limit on followers, too: it has no effect there until the next election."""
     limit = node.number("maxmemory")
     if limit <= 0:
@@ -198,10 +201,11 @@ def _maxmemory(node: NodeStatus) -> Iterator[Finding]:
     evicts = node.info.get("maxmemory_policy") != "noeviction"
     evicts |= bool(node.config.get("limits.maxmemory_policy_by_db"))
     if used > NEAR * limit and not evicts and node.info.get("ironkv_writes_refused", "no") == "no":
+        advice = _workers_first(leader or node, f"Delete keys, or {RAISE_MAXMEMORY}")
         yield warning(
             "memory",
             f"{node.id} has {size(used)} of data. As leader, it refuses writes once it reaches its "
-            f"maxmemory of {size(limit)}. {_workers_first(node, f'Delete keys, or {RAISE_MAXMEMORY}')}",
+            f"maxmemory of {size(limit)}. {advice}",
         )
 
 

@@ -57,6 +57,7 @@ from ironkv.server.client import Client
 from ironkv.server.dry_runs import AwaitingHeadroom
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
+from ironkv.server.triage import HeldFetch
 from ironkv.state.commands.blocking import pop_count, wait_ms, with_less_time
 from ironkv.state.commands.costs.model import FREE, Cost
 from ironkv.state.commands.costs.stream_estimates import unread_bytes
@@ -212,6 +213,8 @@ class Blocking(Feature, Observer):
                 behind_all=True,
             )
             return
+        if admission.is_short and waiter.queued and self._is_held_back(waiter, follows=follows):
+            return
         args = list(waiter.args)
         cost: Cost | ReplyError | None = FREE
         if len(args) >= waiter.command.estimated_from or waiter.command.needs_dry_run(args):
@@ -234,6 +237,21 @@ class Blocking(Feature, Observer):
         else:
             waiter.item = AwaitingHeadroom(self.server.writes.dry_runs, waiter.client, args)
             group.submit_item(waiter, waiter.item, admission.cost_on_draft, waiter.database)
+
+    def _is_held_back(self, waiter: Waiter, *, follows: bool) -> bool:
+        """Return whether triage puts off or ends an attempt, as it would for a worker that asks now.
+
+        Triage must see the job, so no attempt follows a push that is not applied yet.
+        """
+        admission = self.server.admission
+        if not admission.triage.has_queues:
+            return False
+        if follows:
+            return True
+        verdict = admission.refusal_for_space(waiter.client, [(waiter.command, waiter.args)], waiter.database)
+        if isinstance(verdict, HeldFetch):
+            waiter.interrupt(NULL_ARRAY)
+        return isinstance(verdict, HeldFetch)
 
     def _read_in_batch(self, waiter: Waiter) -> Reply:
         if self._pacing.waits_for_portion(waiter.keys) and waiter.overdue is None:

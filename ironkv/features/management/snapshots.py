@@ -11,7 +11,7 @@ files are there. The node does not rename the files, because a Redis that is sta
 
 import logging
 
-from ironkv.errors import OUT_OF_MEMORY, CommandError, CommandSyntaxError
+from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, CommandError, CommandSyntaxError
 from ironkv.features.health.last_backup import LastBackup
 from ironkv.replication.divergence.comparison import ReplicaComparison
 from ironkv.replication.members.lineage import Lineage
@@ -173,7 +173,10 @@ class Snapshots(Feature):
         yield "aof_rewrite_in_progress", 0
         yield "aof_rewrite_scheduled", 0
         yield "aof_last_write_status", "err" if snapshot.journal_waits else "ok"
-        full = "maxmemory is reached" if self.server.admission.space_error is OUT_OF_MEMORY else "no"
+        space_error = self.server.admission.space_error
+        full = "maxmemory is reached" if space_error is OUT_OF_MEMORY else "no"
+        if space_error is MACHINE_IS_FULL:
+            full = "a node has too little free memory"
         yield "ironkv_writes_refused", snapshot.lacking or full
         yield "ironkv_disk_bytes_spare", max(0, persistence.disk.usage.spare_at_best)
         yield "aof_current_size", journal["bytes_used"]

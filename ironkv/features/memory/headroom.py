@@ -10,7 +10,7 @@ from ironkv.features.memory import machine_memory
 from ironkv.server.admission import Headroom
 from ironkv.state.import_limit import import_limit
 from ironkv.state.keyspace.size_count import EMPTY_BYTES
-from ironkv.system.fill import FULL, NEARLY_FULL
+from ironkv.system.fill import EXHAUSTED, FULL, NEARLY_FULL
 
 if TYPE_CHECKING:
     from ironkv.config.settings import Settings
@@ -55,15 +55,15 @@ class WriteHeadroom:
         situation.
         """
 
-    def headroom(self, *, evicts: bool) -> Headroom:
-        """Return the headroom for writes. `evicts` says whether this node evicts keys when it is full."""
+    def headroom(self, *, evicts: bool, end: float = EXHAUSTED) -> Headroom:
+        """Return the headroom up to the fill `end`. `evicts` says whether this node evicts keys when full."""
         limit = self._settings.limits.maxmemory
         machine = self._free.for_writes()
         table = self._free.for_table()
         if not limit:
             return Headroom(machine_memory.UNLIMITED, machine, table, machine_memory.UNLIMITED, 0)
         used = self._keyspace.settled_bytes()
-        data = self._margin_begins(used) + margin_of(limit) - used
+        data = self._margin_begins(used) + int((end - FULL) * margin_of(limit)) - used
         # A dry run aborts a write once the process has grown by `machine` bytes. If that is less than `data`,
         # the write cannot exceed `maxmemory` and its margin either.
         is_ample = AMPLE_MIN <= machine <= data

@@ -146,9 +146,10 @@ class Transactions(Feature):
                 self.group.leading or self.elsewhere.is_provided or runs_at_follower(client, command, args)
             ):
                 return self.server.writes.not_leader(client, command, args)
-            # Only the whole transaction shows whether it is a worker's, which may use the margin.
-            if self._admission.space_error is not None and not self._admission.triage.concerns(
-                [*queue.commands[-1:], (command, args)], client.db_index
+            # Only the whole transaction shows whether it is a job library's, which may carry any write.
+            triage = self._admission.triage
+            if self._admission.space_error is not None and not (
+                triage.has_queues or triage.concerns([*queue.commands[-1:], (command, args)], client.db_index)
             ):
                 space_error = self._admission.space_error_for(command)
                 if space_error is not None and (self.group.leading or space_error is OUT_OF_MEMORY):

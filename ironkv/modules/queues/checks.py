@@ -15,7 +15,7 @@ from ironkv.admin.diagnosis.node_status import NodeStatus, leader_of
 from ironkv.modules.queues.state.backlog import BACKLOGS_SHARE
 from ironkv.modules.queues.state.libraries import LIBRARIES
 from ironkv.modules.queues.state.table import JobQueue, duration
-from ironkv.system.fill import NEARLY_FULL
+from ironkv.system.fill import NEARLY_FULL, SpaceLimit
 from ironkv.system.units import size
 
 STUCK: Final = "stuck queue"
@@ -23,6 +23,8 @@ FILLING: Final = "filling queue"
 FAILING: Final = "failing jobs"
 """Subjects of the findings. The alert rules IronKVQueueStuck, …Filling and …Failing select them."""
 FULL_WITHIN_S: Final = 4 * 3600
+NOTABLE_SHARE: Final = 0.1
+"""Fraction of the data from which the doctor names a kind of keys."""
 SHOWS_BUSY_WORKERS: Final = ("RQ", "BullMQ", "Dramatiq", "Sidekiq", "arq", "SAQ")
 _FIND_THE_CAUSE: Final = "Look for the cause in the workers' logs, or in the last deploy"
 
@@ -44,13 +46,19 @@ def _stuck(leader: NodeStatus) -> Iterator[Finding]:
         queue = msgspec.json.decode(text, type=JobQueue)
         jobs = "jobs" if queue.waiting is None else _counted(queue.waiting, "job")
         text = f"the queue {queue.title} has {jobs}, and no worker has taken one for {queue.unmoved}"
-        yield warning(STUCK, f"{text}. {advice_for(queue)}")._replace(queue=queue.title)
+        advice = advice_for(queue, is_held="queues_held" in leader.info)
+        yield warning(STUCK, f"{text}. {advice}")._replace(queue=queue.title)
 
 
-def advice_for(queue: JobQueue) -> str:
-    """Return what to do about a queue, for its finding and its row in the console; empty if all is well."""
+def advice_for(queue: JobQueue, *, is_held: bool) -> str:
+    """Return what to do about a queue, for its finding and its row in the console; empty if all is well.
+
+    `is_held` says that the leader is too full to hand out jobs.
+    """
     if queue.state != "stuck":
         return _FIND_THE_CAUSE if queue.recent_failures else ""
+    if is_held:
+        return "The leader is too full to hand out jobs, so first free memory or disk space"
     if queue.kind == "RQ" and queue.next_end == "min":
         return "Its scheduled jobs are due, so start a worker with the option --with-scheduler"
     unless = "" if queue.kind in SHOWS_BUSY_WORKERS else ", unless all of them are busy with long jobs"
@@ -65,25 +73,30 @@ def _failing(leader: NodeStatus) -> Iterator[Finding]:
 
 def _filling(leader: NodeStatus) -> Iterator[Finding]:
     info = leader.info
-    lacks_disk = info.get("queues_refused_for") == "disk" or leader.lacks_disk_space
-    more = "add disk space" if lacks_disk else "raise maxmemory"
+    limit = SpaceLimit[info.get("queues_limit", SpaceLimit.MAXMEMORY.name)]
     if held := info.get("queues_held"):
-        library = LIBRARIES.get(info["queues_held_kind"])
-        option = f" ({library.results} in {info['queues_held_kind']})" if library else ""
+        library = LIBRARIES.get(kind := info["queues_held_kind"])
+        fewer = f", keep fewer results ({library.results} in {kind})" if library else ""
+        when = f"in {duration(leader.number('queues_held_s'))}, or " if "queues_held_s" in info else ""
         yield warning(
             FILLING,
-            f"the workers of the queue {held} get no more jobs, because the leader is full, and has used up "
-            "its margin. Usually the results and the finished jobs that the library keeps have filled it. "
-            f"Remove those and keep fewer{option}, or {more}",
+            f"the queue {held} hands out no jobs, because the leader's {limit.noun} is too full for their "
+            f"writes. {_contents(leader)}. The jobs are safe, and go on {when}when there is space again. "
+            f"Delete other data{fewer}, or {limit.remedy}",
         )._replace(queue=held)
-    elif "queues_refused_for" in info:
+    elif "queues_are_refused" in info and (longest := info.get("queues_longest")):
         yield warning(
             FILLING,
-            f"new jobs for the queue {info['queues_longest']} are refused, because the leader is short of "
-            f"{'disk space' if lacks_disk else 'memory'}, and waiting jobs take "
-            f"{size(leader.number('queues_backlog_bytes'))}. Start or add workers, which can still drain the "
-            f"queue, or {more}",
-        )._replace(queue=info["queues_longest"])
+            f"new jobs for the queue {longest} are refused, because the leader's {limit.noun} is at least "
+            f"nine tenths full. {_contents(leader)}. Start or add workers, which can still drain the queue, "
+            f"or {limit.remedy}",
+        )._replace(queue=longest)
+    elif "queues_are_refused" in info:
+        yield warning(
+            FILLING,
+            f"all new jobs are refused, because the leader's {limit.noun} is full. {_contents(leader)}. "
+            f"Delete other data, or {limit.remedy}",
+        )
     elif (left_s := _seconds_until_refused(leader)) is not None and left_s < FULL_WITHIN_S:
         growth = leader.number("queues_growth_bytes_per_s")
         yield warning(
@@ -92,6 +105,17 @@ def _filling(leader: NodeStatus) -> Iterator[Finding]:
             f"most of all in the queue {info['queues_fastest']}, so new jobs will be refused in about "
             f"{duration(left_s)}. Start or add workers, queue fewer jobs, or raise maxmemory",
         )._replace(queue=info["queues_fastest"])
+
+
+def _contents(leader: NodeStatus) -> str:
+    """Return a sentence that says what fills the leader."""
+    used = size(leader.number("used_memory"))
+    text = f"Of its {used} of data, waiting jobs take {size(leader.number('queues_backlog_bytes'))}"
+    if largest := leader.info.get("queues_largest_keys"):
+        prefix, taken = msgspec.json.decode(largest, type=tuple[str, int])
+        if taken >= NOTABLE_SHARE * leader.number("used_memory"):
+            text += f', and keys that begin with "{prefix}" about {size(taken)}'
+    return text
 
 
 def _seconds_until_refused(leader: NodeStatus) -> int | None:

@@ -17,12 +17,12 @@ from collections.abc import Callable
 from typing import Final
 
 from ironkv.errors import OutOfSpace
-from ironkv.replication.disk.disk_fill import DiskFill
+from ironkv.replication.disk.disk_fill import fill_of, margin_of
 from ironkv.storage.disk_space import GROWTH_MIN, LARGE, DiskSpace, DiskUsage
 from ironkv.storage.journal import Journal
 from ironkv.storage.snapshots.policy import SnapshotPolicy
 from ironkv.storage.snapshots.store import SnapshotStore
-from ironkv.system.fill import EXHAUSTED
+from ironkv.system.fill import EXHAUSTED, NEARLY_FULL
 
 log = logging.getLogger(__name__)
 
@@ -65,7 +65,6 @@ class DiskMonitor:
         """Result of the last check."""
         self.lacking: str | None = None
         """Reason why the disk cannot take commands that add data, or None."""
-        self._fill = DiskFill(space)
         self.fill = 0.0
         """How full the disk was at the last check (`system.fill`)."""
         self.keeps_for_followers = True
@@ -87,6 +86,15 @@ class DiskMonitor:
     def wants_snapshot(self) -> bool:
         """Whether the disk is short of space, or was so for the last snapshot."""
         return self.lacking is not None or self._snapshots.space.refused_bytes > 0
+
+    @property
+    def margin(self) -> int:
+        """Bytes by which the jobs of a queue may grow the data while this disk is full."""
+        return margin_of(self.usage)
+
+    @property
+    def is_near_quota(self) -> bool:
+        return 0 < NEARLY_FULL * self.space.quota <= self.usage.used
 
     @property
     def snapshots_max(self) -> int:
@@ -215,7 +223,7 @@ class DiskMonitor:
                 log.error("%s: commands that add data are refused", lacking)
         self.lacking = lacking
         is_full = lacking is not None
-        self.fill = EXHAUSTED if lacking is FILES_GONE else self._fill.measure(usage, is_full=is_full)
+        self.fill = EXHAUSTED if lacking is FILES_GONE else fill_of(self.space, usage, is_full=is_full)
         self.is_journal_too_long = not self.space.for_followers(usage)
         # Trimming frees no space for snapshots, because the journal's file keeps its pages. If only snapshots
         # are short of space, trimming would leave a gap in a working archive for nothing.

@@ -28,7 +28,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from enum import Enum
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from ironkv.errors import OUT_OF_MEMORY, CommandError, FatalError, NotAvailable
+from ironkv.errors import MACHINE_IS_FULL, OUT_OF_MEMORY, CommandError, FatalError, NotAvailable
 from ironkv.hooks.registry import MODULES, UnknownData
 from ironkv.resp.quoting import c_text
 from ironkv.resp.replies import Reply
@@ -388,7 +388,7 @@ class Command(Traits):
         return (
             space_error is not None
             and self.adds_data
-            and not (self.runs_lua and space_error is OUT_OF_MEMORY)
+            and not (self.runs_lua and space_error in (OUT_OF_MEMORY, MACHINE_IS_FULL))
         )
 
     def needs_dry_run(self, args: Args) -> bool:

@@ -110,6 +110,7 @@ class RQ(Model):
 
 class Dramatiq(Model):
     nothing = []  # noqa: RUF012
+    NOW_MS = 9_000
     DISPATCH = """
         local queue, acks = KEYS[1] .. ':' .. ARGV[3], KEYS[1] .. ':__acks__.' .. ARGV[4] .. '.' .. ARGV[3]
         redis.call('zadd', KEYS[1] .. ':__heartbeats__', ARGV[2], ARGV[4])
@@ -124,11 +125,14 @@ class Dramatiq(Model):
 
     def call(self, command, process, *args):
         namespace = self.prefix.removesuffix(":") or "dramatiq"
-        return script(self.DISPATCH, [namespace], command, 1, self.name, process, 60, 1, 0, 100, *args)
+        return script(
+            self.DISPATCH, [namespace], command, self.NOW_MS, self.name, process, 60, 1, 0, 100, *args
+        )
 
-    def add(self, number, size):
+    def add(self, number, size, process="web", created_ms=NOW_MS):
         message = {"kwargs": {"retries": 3, "data": payload(number, size)}, "options": {}}
-        return self.call("enqueue", "web", number, json.dumps(message))
+        text = json.dumps(message | {"message_timestamp": created_ms}, separators=(",", ":"))
+        return self.call("enqueue", process, number, text)
 
     def fetch(self, number):
         return self.call("fetch", "worker", 1)
@@ -157,6 +161,9 @@ class BullMQ(Model):
     def fetch(self, number):
         text = "return {redis.call('rpoplpush', KEYS[1], KEYS[2])}"
         return script(text, self.keys("wait active stalled limiter"), *self.keys(""), 1, "")
+
+    def reserve(self, number):
+        return [words("SET", *self.keys(f"{number}:lock"), "token")]
 
     def retry(self, number):
         text = "return redis.call('lpush', KEYS[2], ARGV[1])"

@@ -1,4 +1,4 @@
-"""A node that runs short refuses new jobs first, other new data next, and the work on existing jobs last."""
+"""A node that runs short refuses new jobs first, and knows the requests with which a worker starts."""
 
 from itertools import count
 from random import Random
@@ -8,101 +8,41 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.admin.diagnosis import node_checks
 from ironkv.admin.diagnosis.node_status import NodeStatus
-from ironkv.features.memory import headroom
 from ironkv.modules.queues.node import drain
-from ironkv.modules.queues.state.view import Place
+from ironkv.server.job_room import JobRoom
+from ironkv.server.scarcity import Scarcity
 from ironkv.state.commands.table import TABLE
 from ironkv.state.slots import slot_of
 from ironkv.storage import disk_space
-from tests.modules.queues.models import MODELS, RQ, BullMQ, Celery, Sidekiq, payload, script, words
+from tests.modules.queues.full_shop import (
+    JOB,
+    LIMIT,
+    MARGIN,
+    OOM,
+    error_of,
+    for_each_library,
+    free_space,
+    make_shop,
+    shop,
+)
+from tests.modules.queues.models import (
+    MODELS,
+    RQ,
+    SAQ,
+    Arq,
+    BullMQ,
+    Celery,
+    Dramatiq,
+    Sidekiq,
+    payload,
+    script,
+    words,
+)
 from tests.modules.queues.watching import MINUTE, SECOND, fields, warnings
 from tests.modules.shards.node.conftest import first, second, shards
 from tests.support.virtual_proxy import VirtualProxy
 
-__all__ = ["first", "second", "shards"]
-
-LIMIT = 2 << 20
-JOB = 40_000
-MARGIN = 1 << 20
-OOM = "-OOM command not allowed when used memory > 'maxmemory'."
-for_each_library = pytest.mark.parametrize("model", MODELS)
-
-
-class Shop:
-    """A cluster with a small memory, a producer and a worker."""
-
-    def __init__(self, cluster):
-        self.cluster = cluster
-        self.numbers = count()
-        cluster.elect("node1")
-        self.connect()
-
-    def connect(self):
-        self.leader = self.cluster.leader()
-        self.producer = self.leader.client()
-        self.worker = self.leader.client()
-
-    @property
-    def used(self):
-        return self.leader.keyspace.settled_bytes()
-
-    def send(self, client, commands, *, watches=False):
-        """Return the reply to a command, or to the EXEC of several."""
-        if not commands:
-            return None
-        if len(commands) > 1:
-            commands = [*[words("WATCH", "key")] * watches, [b"MULTI"], *commands, [b"EXEC"]]
-        client.raw(b"".join(map(encode, commands)))
-        self.cluster.settle()
-        replies = client.take()
-        if len(replies) < len(commands):  # a fetch that is held back
-            self.cluster.advance(150)
-            replies += client.take()
-        assert len(replies) == len(commands)
-        return replies[-1]
-
-    def add(self, queue, size=JOB, client=None, **more):
-        """Return the error for a new job, or an empty text."""
-        return error_of(self.send(client or self.producer, queue.add(next(self.numbers), size, **more)))
-
-    def work(self, commands):
-        assert not error_of(self.send(self.worker, commands))
-
-    def fetch(self, queue, number=0):
-        """Return whether the worker gets a job."""
-        reply = self.send(self.worker, queue.fetch(number), watches=queue.watches)
-        assert not error_of(reply)
-        return reply != queue.nothing
-
-    def fill(self, queue, jobs=100):
-        """Add jobs until one is refused, and return its error."""
-        self.send(self.producer, queue.declare())
-        return next(filter(None, (self.add(queue) for _ in range(jobs))), "")
-
-    def grow_to(self, size, key="session:{}"):
-        while (left := size - self.used) > 0:
-            number = next(self.numbers)
-            value = Random(number).randbytes(min(left, 200_000))
-            assert self.producer.call(b"SET", key.format(number).encode(), value) == b"OK"
-        self.cluster.advance(200)
-
-    def use_margin(self, share):
-        self.grow_to(LIMIT + int(share * MARGIN), "celery-task-meta-kept{}")
-
-
-def error_of(reply):
-    return reply if isinstance(reply, str) else ""
-
-
-@pytest.fixture
-def make_shop(make_cluster, monkeypatch):
-    monkeypatch.setattr(headroom, "MARGIN_MIN", MARGIN)
-    return lambda size=1, **more: Shop(make_cluster(size, **{"maxmemory": LIMIT, **more}).boot())
-
-
-@pytest.fixture
-def shop(make_shop):
-    return make_shop()
+__all__ = ["first", "make_shop", "second", "shards", "shop"]
 
 
 @pytest.mark.parametrize("declares", [False, True], ids=["push", "transaction"])
@@ -114,14 +54,6 @@ def test_next_job_is_refused_after_one_write_has_filled_the_last_tenth(shop, dec
     shop.work([[b"RPUSH", b"catalog", Random(0).randbytes(int(0.95 * LIMIT) - shop.used)]])
     reply = shop.send(shop.producer, [*queue.add(99, 100), *queue.declare() * declares])
     assert "takes no new jobs" in error_of(reply)
-
-
-def free_space(monkeypatch, shop, megabytes, names=None):
-    def free_bytes(path):
-        return int(megabytes * (1 << 20)) if names is None or path.name in names else 1 << 40
-
-    monkeypatch.setattr(disk_space, "free_bytes", free_bytes)
-    shop.cluster.advance(1_500)
 
 
 # -- the last tenth
@@ -140,13 +72,15 @@ def test_jobs_are_refused_before_other_data_and_a_full_node_drains(shop, model, 
     assert shop.add(queue)
     assert shop.leader.group.machine.applied == before
 
-    shop.grow_to(LIMIT + 100_000)
-    assert shop.producer.ask("SET lock 1", "MULTI", "LPUSH list a", "DISCARD")[::2] == [OOM, OOM]
+    shop.grow_to(LIMIT + 1)
+    assert shop.producer.ask("SET lock 1") == [OOM]
+    assert shop.producer.ask("MULTI", "LPUSH list a", "EXEC")[-1].endswith(OOM[1:])
     assert "the memory is full, and the queue" in shop.add(queue)
     shop.work(queue.declare())
     for number in range(2):
         assert shop.fetch(queue, number)
         shop.work(queue.reserve(number))
+        assert shop.can_lock()
         shop.work(queue.retry(number))
         shop.work(queue.finish(number))
         assert shop.add(queue)
@@ -188,6 +122,7 @@ def test_a_list_without_a_library_sees_the_limit_of_redis(shop):
     assert (error, shop.used > LIMIT) == (OOM, True)
     others = "LMOVE queue:mail taken LEFT LEFT", "SADD queues mail", "HSET rq:job:1 a b", "ZADD retry 1 a"
     assert shop.producer.ask(*others) == [OOM] * 4
+    assert shop.producer.ask("MULTI", "LPUSH list a", "DISCARD")[1] == OOM
     of_a_chat = (
         "RPUSH chat:1:unacked a",
         "HSET chat:unacked 1 a",
@@ -204,8 +139,63 @@ def test_other_data_with_the_prefix_of_a_library_gets_no_margin(shop):
     shop.fill(queue)
     shop.grow_to(LIMIT + 1)
     assert shop.worker.ask("SET shop:session:1 a") == [OOM]
-    assert "EXECABORT" in shop.send(shop.worker, [*queue.reserve(0), words("SET", "own", 1)])
-    assert shop.worker.ask("EXISTS shop:wip:mail") == [0]
+
+
+@pytest.mark.parametrize(
+    ("model", "key"),
+    [
+        (Celery, "mail\x06\x16news"), (Celery, "_kombu.news"), (RQ, "rq:news"), (Dramatiq, "dramatiq:news"),
+        (BullMQ, "bull:mail:news"), (Sidekiq, "process_cleanup"), (Arq, "arq:news"), (SAQ, "saq:news"),
+    ],
+)  # fmt: skip
+def test_a_starting_worker_may_write_a_new_key_of_its_library(shop, model, key):
+    shop.fill(model())
+    shop.add_sessions()
+    shop.work([words("SET", key, 1)])
+    assert not shop.can_lock()
+
+
+@pytest.mark.parametrize("position", [0, 3])
+def test_a_transaction_of_a_library_may_carry_any_write(shop, position):
+    queue = RQ()
+    shop.fill(queue)
+    shop.add_sessions()
+    commands = queue.reserve(0)
+    commands[position:position] = [words("SET", "news", 1), words("SET", "more", 1)]
+    shop.work(commands)
+    assert shop.worker.ask("EXISTS news more") == [2]
+
+
+@pytest.mark.parametrize("separator", ["\x06\x16", ":"])
+def test_celery_may_take_and_record_a_job_in_one_script(shop, separator):
+    text = """local job = redis.call('rpop', KEYS[3]) redis.call('hset', KEYS[1], ARGV[1], job)
+        redis.call('lpush', KEYS[4], 1) return 1"""
+    wake = f"mail{separator}wake"
+    fetch = script(text, ["unacked", "unacked_index", "mail", wake], 17, 1)
+    shop.fill(Celery())
+    shop.add_sessions()
+    shop.work([words("LPUSH", wake, 1)])
+    assert shop.send(shop.worker, fetch) == 1
+    assert shop.can_lock()
+    shop.add_sessions()
+    assert shop.send(shop.worker, fetch) is None
+
+
+@pytest.mark.parametrize("key", ["j|{}", "h|{}", "page:{}:0123456789ab"])
+def test_cache_keys_that_look_like_those_of_sidekiq_get_no_margin(shop, key):
+    shop.fill(Sidekiq())
+    shop.add_sessions()
+    assert shop.producer.call(*words("SET", key.format(1), 1)) == OOM
+
+
+def test_results_without_a_queue_open_no_room_and_stay_within_the_margin(shop):
+    shop.cluster.advance(30 * SECOND)
+    for _ in range(3):
+        for number in range(100):
+            shop.send(shop.worker, Celery().finish(next(shop.numbers), payload(number, JOB))[-1:])
+        assert not shop.can_lock()
+        shop.cluster.advance(MINUTE)
+    assert 0.9 < shop.margin_used < 1.01
 
 
 def test_a_cache_refuses_no_job_early(shop):
@@ -270,8 +260,6 @@ def test_a_job_may_start_a_chord_and_store_its_result_under_any_prefix(shop):
     assert shop.worker.ask("SETEX celery-taskset-meta-1.s 86400 2") == [b"OK"]
     key = "shop-results:default:send:77d0e1cc-cbb4-45c8-b676-a2f0fabc16c8"  # of Dramatiq
     shop.work([words("DEL", key), words("LPUSH", key, 1)])
-    shop.use_margin(0.9)
-    assert shop.producer.ask("SETEX celery-taskset-meta-2.s 86400 2") == [OOM]
 
 
 def test_a_job_that_may_come_from_a_running_job_gets_half_of_the_last_tenth(shop):
@@ -313,118 +301,11 @@ def test_a_long_job_may_still_add_a_job_on_the_connection_of_its_worker(shop):
     assert not shop.add(queue, 10, shop.worker)
 
 
-def test_a_job_that_adds_jobs_without_end_leaves_enough_margin_to_drain(shop):
-    queue = Celery()
-    shop.fill(queue)
-    assert any(shop.add(queue, 20_000, parent_id="1") for _ in range(100))
-    assert shop.used > LIMIT + MARGIN * 3 // 4
-    assert shop.fetch(queue)
-    shop.work(queue.reserve(0))
-
-
-# -- the second half of the margin
-
-
-@pytest.mark.parametrize("model", [each for each in MODELS if each is not Sidekiq])
-def test_in_the_second_half_of_the_margin_jobs_take_turns(shop, model):
-    queue = model()
-    shop.fill(queue)
-    shop.use_margin(0.2)
-    assert [shop.fetch(queue, 0), shop.fetch(queue, 1)] == [True, True]
-    shop.use_margin(0.65)
-    assert not shop.fetch(queue, 2)
-    shop.work(queue.reserve(0))
-    shop.work(queue.finish(0))
-    assert [shop.fetch(queue, 2), shop.fetch(queue, 3)] == [True, False]
-    shop.cluster.advance(drain.TURN_S * SECOND)  # that worker has died
-    assert shop.fetch(queue, 3)
-
-
-@for_each_library
-def test_at_the_end_of_the_margin_no_job_begins_and_a_popped_one_can_finish(shop, model):
-    queue = model()
-    shop.fill(queue)
-    assert shop.fetch(queue)
-    shop.use_margin(0.96)
-    shop.cluster.advance(drain.TURN_S * SECOND)
-    assert not shop.fetch(queue, 1)
-    shop.work(queue.reserve(0))
-    shop.work(queue.finish(0))
-
-
-def test_kept_results_stop_their_own_queue_but_not_a_drain_that_frees_memory(shop):
-    keeping, freeing = BullMQ("reports"), Celery("mail")
-    shop.fill(keeping, 30)
-    shop.fill(freeing)
-    shop.cluster.advance(30 * SECOND)
-    shop.use_margin(0.7)
-    assert shop.fetch(keeping)
-    for number in range(20):
-        if shop.send(shop.worker, keeping.finish(number, payload(number, 15_000), fetches=1)) == 0:
-            break
-    assert shop.used < LIMIT + 0.85 * MARGIN
-    assert shop.worker.ask("EXISTS bull:reports:active", "EXISTS bull:reports:wait") == [0, 1]
-    assert not shop.fetch(keeping)
-    ((subject, text),) = warnings(shop.leader)
-    assert subject == "filling queue"
-    assert text.startswith("the workers of the queue reports get no more jobs")
-    assert "(removeOnComplete in BullMQ)" in text
-    for number in range(8):
-        assert shop.fetch(freeing)
-        shop.work(freeing.finish(number))
-    assert shop.fetch(keeping)
-
-
-def test_the_jobs_that_a_running_job_adds_do_not_stop_their_queue(shop):
-    queue = Celery()
-    shop.fill(queue)
-    shop.use_margin(0.7)
-    for number in count():
-        assert shop.fetch(queue)
-        shop.work(queue.finish(number))
-        if any(shop.add(queue, 30_000, parent_id="1") for _ in range(3)):
-            break
-    for number in range(8):
-        assert shop.fetch(queue)
-        shop.work(queue.finish(number))
-    assert shop.used < LIMIT + 0.7 * MARGIN
-
-
-def test_one_large_result_stops_its_queue_only_for_seconds(shop):
-    queue = Celery()
-    shop.fill(queue)
-    shop.use_margin(0.8)
-    assert shop.fetch(queue)
-    shop.work(queue.finish(0, payload(0, 130_000)))
-    assert not shop.fetch(queue)
-    shop.cluster.advance(10 * SECOND)
-    for number in range(8):
-        assert shop.fetch(queue)
-        shop.work(queue.finish(number))
-
-
-def test_a_queue_that_keeps_adding_gets_ever_fewer_jobs():
-    turns = drain.Turns()
-    place = Place("BullMQ", 0, b"reports")
-    jobs = 0
-    for now_s in range(0, 7 * 86_400, 600):
-        jobs += turns.take(place, 1.8 + 0.001 * jobs, now_s)
-    assert 21 < jobs < 40
-
-
-def test_a_bulk_of_added_jobs_cannot_use_up_the_margin(shop):
-    queue = Sidekiq()
-    shop.fill(queue)
-    assert shop.fetch(queue)
-    shop.use_margin(0.85)
-    bulk = words("LPUSH", "queue:mail", *(queue.job(number, 1_000) for number in range(120)))
-    assert "the queue mail takes no new jobs" in error_of(shop.send(shop.worker, [bulk]))
-    assert not shop.add(queue, 1_000, shop.worker)
-    assert shop.fetch(queue)
+# -- the end of the margin
 
 
 @pytest.mark.parametrize("share", [0.8, 0.97])
-def test_workers_never_exceed_the_margin_even_after_a_restart(shop, share):
+def test_a_restart_grants_no_other_margin(shop, share):
     def store_results():
         for _ in range(40):
             number = next(shop.numbers)
@@ -434,6 +315,7 @@ def test_workers_never_exceed_the_margin_even_after_a_restart(shop, share):
     shop.cluster.crash("node1")
     shop.cluster.boot().elect()
     shop.connect()
+    shop.cluster.advance(10 * SECOND)
     store_results()
     assert LIMIT + 0.9 * MARGIN < shop.used < LIMIT + 1.05 * MARGIN
 
@@ -469,7 +351,7 @@ def test_the_rule_holds_on_every_way_and_right_after_a_failover(make_shop, way):
     shop = make_shop(3, on_follower_write="forward")
     queue = RQ()
     shop.fill(queue)
-    shop.use_margin(0.6)
+    shop.use_margin(0.1)
     shop.cluster.crash(shop.leader.id)
     shop.cluster.elect("node2")
     shop.connect()
@@ -479,10 +361,10 @@ def test_the_rule_holds_on_every_way_and_right_after_a_failover(make_shop, way):
     shop.producer, shop.worker = connect(), connect()
     shop.cluster.advance(SECOND)
     assert "the queue mail takes no new jobs" in shop.add(queue)
-    assert [shop.fetch(queue), shop.fetch(queue)] == [True, False]
-    shop.work(queue.reserve(0))
-    shop.work(queue.finish(0))
-    assert shop.fetch(queue)
+    assert not shop.can_lock()
+    assert shop.run_job(queue, 0)
+    shop.add_sessions()
+    assert not shop.fetch(queue)
 
 
 @pytest.mark.parametrize("names", [("mail", "bull:{shop}:"), ("{mail}", "bull:")])
@@ -513,6 +395,7 @@ def test_a_full_disk_drains_until_half_of_its_reserve_is_left(make_shop, monkeyp
     shop.work([words("SCRIPT", "LOAD", "return 1")])
     assert shop.fetch(queue)
     shop.work(queue.reserve(0))
+    assert shop.can_lock()
     shop.work(queue.retry(0))
     shop.work(queue.finish(0))
     free_space(monkeypatch, shop, 20)
@@ -564,7 +447,7 @@ def test_the_doctor_counts_the_time_until_jobs_are_refused(make_shop):
     assert minutes < (LIMIT - shop.used) / JOB - 2
     shop.fill(queue)
     text = dict(warnings(shop.leader))["filling queue"]
-    assert text.startswith("new jobs for the queue mail are refused, because the leader is short of memory")
+    assert text.startswith("new jobs for the queue mail are refused, because the leader's memory is at least")
     assert "Start or add workers" in text
 
 
@@ -588,7 +471,7 @@ def test_the_doctor_advises_workers_before_deleting_keys(shop, monkeypatch, has_
 
 
 def test_below_the_last_tenth_no_request_reaches_the_rule(shop, monkeypatch):
-    for method in ("knows", "judge", "spares"):
+    for method in ("knows", "judge", "spares", "has_queues", "has_running_jobs"):
         monkeypatch.setattr(drain.Drain, method, None)
     for model in MODELS:
         queue = model(model.__name__)
@@ -605,6 +488,8 @@ def test_the_libraries_bear_any_request(shop):
         requests += [*queue.add(0, 10), *queue.fetch(0), *queue.reserve(0), *queue.retry(0), *queue.finish(0)]
     vocabulary = [b"", b"0", b"1", *sorted({word for request in requests for word in request})]
     rule = shop.leader.server.admission.triage.rule.current
+    room = JobRoom()
+    room.follow(Scarcity(1.8, capacity=LIMIT, margin=MARGIN))
     chance = Random(1)
     known = 0
     for _ in range(4_000):
@@ -615,5 +500,5 @@ def test_the_libraries_bear_any_request(shop):
         command = TABLE.get(args[0])
         if command is not None and command.minimum <= len(args) <= command.maximum:
             known += rule.knows([(command, args)], 0)
-            rule.judge(0, [(command, args)], 0, drain.Scarcity(1.8, False, LIMIT, MARGIN), may_hold=True)
+            rule.judge(0, [(command, args)], 0, room, may_hold=True)
     assert 1_000 < known < 3_000

@@ -26,7 +26,6 @@ from typing import TYPE_CHECKING, Final
 from unittest import mock
 
 from ironkv.features.memory import headroom
-from ironkv.modules.queues.node import drain
 from ironkv.state.keyspace.keyspace import Keyspace
 from ironkv.state.slots import slot_of
 from tests.modules.queues.models import Celery, words
@@ -144,7 +143,6 @@ class Backlog:
         with ExitStack() as stack:
             stack.enter_context(mock.patch.object(headroom, "MARGIN_MIN", MARGIN))
             stack.enter_context(mock.patch.object(headroom, "UNNOTICED_MIN", JOB_BYTES))
-            stack.enter_context(mock.patch.object(drain, "TURN_S", 0.3))
             since = self._prepare()
             self._fill()
             self._drain()

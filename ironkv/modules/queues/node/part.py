@@ -1,5 +1,6 @@
 """Connects the queues to a node, and reports them in INFO, the metrics and the web console."""
 
+from math import ceil, inf
 from typing import Any, Final
 
 import msgspec
@@ -9,13 +10,14 @@ from ironkv.modules.queues.checks import advice_for
 from ironkv.modules.queues.node.drain import Drain
 from ironkv.modules.queues.node.watch import QueueWatch, SampledQueues
 from ironkv.modules.queues.state.backlog import has_backlog, is_long
+from ironkv.modules.queues.state.largest_keys import largest_group
 from ironkv.modules.queues.state.table import QueueTable
-from ironkv.modules.queues.state.tracking import title_of
 from ironkv.node.features import Features
 from ironkv.node.module_part import ModulePart, ModuleParts
+from ironkv.resp.quoting import readable
 from ironkv.server.feature import Feature, reports
 from ironkv.server.server import Fields, Server
-from ironkv.system.fill import FULL, NEARLY_FULL
+from ironkv.system.fill import FULL
 
 FINDINGS_MAX: Final = 5
 METRICS_MAX: Final = 100
@@ -64,16 +66,29 @@ class QueueReports(Feature):
     def _shortage(self, sampled: SampledQueues) -> Fields:
         """Report what the backlogs have to do with a lack of memory or disk space."""
         yield "queues_backlog_bytes", sampled.backlog_bytes
-        scarcity = self.server.admission.triage.scarcity
+        scarcity = self.server.admission.triage.room.scarcity
+        is_short = self.server.admission.triage.has_queues
+        if is_short:
+            yield "queues_limit", scarcity.limit.name
+            if (group := largest_group(self.keyspace)) is not None:
+                yield (
+                    "queues_largest_keys",
+                    msgspec.json.encode((readable(group.prefix), group.size)).decode(),
+                )
         # A follower does not judge its memory, but the doctor advises about it, too.
-        capacity = scarcity.capacity if scarcity.fill >= NEARLY_FULL else self.keyspace.size_bytes()
-        if has_backlog(sampled.backlog_bytes, capacity) and is_long(sampled.longest_bytes, capacity):
+        capacity = scarcity.capacity if is_short else self.keyspace.size_bytes()
+        is_backlogged = has_backlog(sampled.backlog_bytes, capacity) and is_long(
+            sampled.longest_bytes, capacity
+        )
+        if (hold := self._drain.hold(self.server.admission.triage.room)) is not None:
+            yield "queues_held", hold.title
+            yield "queues_held_kind", hold.kind
+            if hold.wait_s < inf:
+                yield "queues_held_s", ceil(hold.wait_s)
+        elif is_backlogged:
             yield "queues_longest", sampled.longest
-            if scarcity.fill >= NEARLY_FULL:
-                yield "queues_refused_for", "disk" if scarcity.is_disk else "memory"
-        if scarcity.fill >= FULL and (stalled := self._drain.turns.stalled) is not None:
-            yield "queues_held", title_of(stalled) if stalled.name else sampled.longest
-            yield "queues_held_kind", stalled.kind
+        if is_short and (is_backlogged or scarcity.fill >= FULL):
+            yield "queues_are_refused", 1
 
 
 class QueuesPart(ModulePart):
@@ -83,6 +98,7 @@ class QueuesPart(ModulePart):
         self.watch = QueueWatch(server, features.blocking, features.pubsub.counts)
         self.drain = Drain(self.watch)
         server.admission.triage.rule.provide(self.drain)
+        self._room = server.admission.triage.room
         self.reports = QueueReports(server, self.watch, self.drain)
 
     def stats(self) -> dict[str, Any]:
@@ -109,6 +125,7 @@ class QueuesPart(ModulePart):
     def console_data(self) -> dict[str, Any]:
         if (sampled := self.watch.current) is None:
             return {"queues": None}
+        is_held = self.drain.hold(self._room) is not None
         return {
             "queues": {
                 "sampled_ms": sampled.sampled_ms,
@@ -116,7 +133,8 @@ class QueuesPart(ModulePart):
                 "total": len(sampled.queues),
                 "rows": [
                     {**asdict(each.row), "remark": each.row.remark, "history": each.history}
-                    | {"place": each.place, "dead_holders": each.dead_holders, "advice": advice_for(each.row)}
+                    | {"place": each.place, "dead_holders": each.dead_holders}
+                    | {"advice": advice_for(each.row, is_held=is_held)}
                     for each in sampled.queues[:CONSOLE_MAX]
                 ],
             }

@@ -18,6 +18,7 @@ from ironkv.features.pubsub.subscriptions import SubscriptionKind
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
 from ironkv.modules.queues.node.waited_keys import WaitedKeys
 from ironkv.modules.queues.state.backlog import backlog_of
+from ironkv.modules.queues.state.libraries import LIBRARIES
 from ironkv.modules.queues.state.libraries.celery import without_repeats
 from ironkv.modules.queues.state.search import QueueSearch
 from ironkv.modules.queues.state.table import urgency
@@ -67,6 +68,10 @@ class SampledQueues(msgspec.Struct):
     """Title and memory of the queue that has most of these."""
     failing: list[tuple[str, int]] = []
     """Title and `recent_failures` of some queues whose jobs fail much faster than before."""
+    has_library: bool = False
+    """Whether a queue belongs to a library whose requests a full node knows."""
+    may_run_jobs: bool = False
+    """Whether a worker of such a library may be running a job."""
 
 
 _unpack_sampled: Final = unpacker_of(SampledQueues)
@@ -214,6 +219,8 @@ class QueueWatch(Feature):
             result.queues.append(queue)
             result.waiting += row.waiting or 0
             result.stuck += row.state == "stuck"
+            result.has_library |= LIBRARIES[place.kind].claim is not None
+            result.may_run_jobs |= queue.may_run_job
             if row.recent_failures and len(result.failing) < FAILING_MAX:
                 result.failing.append((row.title, row.recent_failures))
             backlog = backlog_of(view, place)

@@ -36,8 +36,8 @@ class QueueWrite(NamedTuple):
 class JobRole(IntEnum):
     """The part that a write plays in a job's life. In a transaction, the highest one counts for all."""
 
-    UPKEEP = auto()
-    """A write that adds no job, but need not come from a worker, such as declaring a queue."""
+    OWN = auto()
+    """Any other write of the library. It need not come from a worker: producers declare queues, too."""
     ADDED = auto()
     """A job that a running job adds."""
     NEW_OR_ADDED = auto()
@@ -47,10 +47,9 @@ class JobRole(IntEnum):
     WORK = auto()
     """A write that only a worker sends, such as a heartbeat. The jobs from its sender count as `ADDED`."""
     FINISH = auto()
-    """The end of a job's run, also by a retry."""
+    """The end of a job's run, also by a retry. The worker may then begin a job that it has prefetched."""
     FETCH = auto()
     """A request for a job, while the queue has one."""
-    FINISH_AND_FETCH = auto()
 
 
 class JobClaim(NamedTuple):
@@ -69,6 +68,6 @@ class JobClaim(NamedTuple):
     """Whether producers commonly use a worker's connection, so that the sender says nothing about a job."""
 
 
-UPKEEP: Final = JobClaim(JobRole.UPKEEP)
+OWN: Final = JobClaim(JobRole.OWN)
 WORK: Final = JobClaim(JobRole.WORK)
 FINISH: Final = JobClaim(JobRole.FINISH)

@@ -52,6 +52,8 @@ class TrackedQueue(Struct, array_like=True, gc=False):
     """As in `Sample`."""
     leftovers: int = 0
     """The last result of the library's `add_abandoned`."""
+    may_run_job: bool = False
+    """Whether a worker of a library may be running a job."""
 
     def growth_bytes_per_s(self) -> int:
         """Return the lower of the backlog's growth rates in the last two periods, or 0."""
@@ -93,6 +95,8 @@ def track(view: View, place: Place, before: TrackedQueue | None) -> TrackedQueue
         place, row, sample.heads, sample.last_taken, now_ms, now_ms, now_ms, [sample.waiting], []
     )
     new.leftovers = leftovers
+    has_shrunk = before is not None and (sample.waiting or 0) < (before.row.waiting or 0)
+    new.may_run_job = library.claim is not None and (sample.is_busy or sample.may_run_job or has_shrunk)
     new.dead_holders = [*sample.dead_holders]
     row.unmoved_is_minimum = before is None
     if before is not None:

@@ -55,6 +55,8 @@ class Sample:
     is_paused: bool = False
     is_busy: bool = False
     """Whether a live worker is occupied, and will come back to this queue. Also True if that is unknown."""
+    may_run_job: bool = False
+    """Whether a worker lives, in a library whose keys do not show its running jobs."""
     failures: int | None = None
     """A count that rises with each failure, if `failed` does not."""
     dead_holders: Sequence[bytes] = ()

@@ -6,7 +6,7 @@ A job stays in the sorted set while it runs. Only the queue's own key can have a
 from collections.abc import Iterator
 from typing import Final
 
-from ironkv.modules.queues.state.claims import FINISH, WORK, JobClaim, JobRole, QueueWrite
+from ironkv.modules.queues.state.claims import FINISH, OWN, WORK, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries.common import SIZES_MAX, WORKERS_MAX, bytes_behind
 from ironkv.modules.queues.state.view import Place, Sample, View, fingerprint
 from ironkv.resp.replies import NULL_ARRAY
@@ -48,9 +48,9 @@ def claim(view: View, write: QueueWrite) -> JobClaim | None:
     key = write.key
     if key.startswith(_JOB) and write.name == b"PSETEX":
         # A worker would exit if it could not add the job of its own timetable.
-        return JobClaim(JobRole.ADDED if key.startswith(_JOB + b"cron:") else JobRole.NEW_OR_ADDED)
+        return OWN if key.startswith(_JOB + b"cron:") else JobClaim(JobRole.NEW_OR_ADDED)
     if write.name == b"ZADD" and write.previous[1:2] == [_JOB + write.args[-1]]:
-        role = JobRole.ADDED if write.args[-1].startswith(b"cron:") else JobRole.NEW_OR_ADDED
+        role = JobRole.OWN if write.args[-1].startswith(b"cron:") else JobRole.NEW_OR_ADDED
         return JobClaim(role, Place("arq", view.database.index, key))
     if key.startswith(_RUNNING) and write.name == b"PSETEX":
         # The worker watches that key, and takes a null reply to mean that another worker has the job.
@@ -61,7 +61,9 @@ def claim(view: View, write: QueueWrite) -> JobClaim | None:
         return WORK
     if write.name == b"ZINCRBY" and view.has(_RUNNING + write.args[-1]):
         return WORK
-    return WORK if write.name == b"PSETEX" and b" j_complete=" in write.args[-1][:64] else None
+    if write.name == b"PSETEX" and b" j_complete=" in write.args[-1][:64]:
+        return WORK
+    return OWN if key.startswith(b"arq:") else None
 
 
 def backlog(view: View, place: Place) -> int:

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from ironkv.modules.queues.state.claims import FINISH, SCRIPT, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
+from ironkv.modules.queues.state.claims import FINISH, OWN, SCRIPT, WORK, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries.common import WORKERS_MAX, as_number, bytes_behind, prefixes_of
 from ironkv.modules.queues.state.table import End
 from ironkv.modules.queues.state.view import EVERY_HOLDER, Place, Sample, View, fingerprint
@@ -93,20 +93,18 @@ def sample(view: View, place: Place) -> Sample | None:
 
 
 def claim(view: View, write: QueueWrite) -> JobClaim | None:
-    if write.name != SCRIPT and not write.key.endswith(b":meta"):
-        return None
     base = next((each for each in prefixes_of(write.key) if _is_queue(view, each)), None)
     if base is None:
         return None
     if write.name != SCRIPT:
-        return UPKEEP
+        return OWN
     place = _place_of(view, base)
     keys = [key.removeprefix(base) for key in write.keys]
     argv = write.argv
     if b"id" in keys:  # the counter of jobs
         schedulers = view.structure(base + b"repeat", b"zset") if b"repeat" in keys else None
         if schedulers and any(each in schedulers for each in argv[:3]):
-            return UPKEEP  # a job scheduler has only one job at a time
+            return OWN  # a job scheduler has only one job at a time
         return JobClaim(JobRole.NEW_OR_ADDED, place, shares_connection=True)
     if keys[:2] == [b"wait", b"active"] and len(argv) == 3 and argv[0] == base:  # moveToActive
         has_jobs = any(view.has(base + each) for each in (b"wait", b"prioritized", b"delayed"))
@@ -116,9 +114,9 @@ def claim(view: View, write: QueueWrite) -> JobClaim | None:
         # moveToFinished and moveToDelayed can take the next job in the same call.
         at = 5 if b"completed" in keys or b"failed" in keys else 7
         if b"limiter" in keys and argv[at : at + 1] == [b"1"]:
-            return JobClaim(JobRole.FINISH_AND_FETCH, place, fetch_flag=3 + len(keys) + at)
+            return JobClaim(JobRole.FETCH, place, fetch_flag=3 + len(keys) + at)
         return FINISH
-    return WORK if b"stalled" in keys else UPKEEP
+    return WORK if b"stalled" in keys else OWN
 
 
 def backlog(view: View, place: Place) -> int:

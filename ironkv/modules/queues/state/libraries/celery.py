@@ -5,7 +5,16 @@ from collections.abc import Collection, Iterable, Iterator
 from fnmatch import fnmatchcase
 from typing import Final
 
-from ironkv.modules.queues.state.claims import FINISH, PUSHES, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
+from ironkv.modules.queues.state.claims import (
+    FINISH,
+    OWN,
+    PUSHES,
+    SCRIPT,
+    WORK,
+    JobClaim,
+    JobRole,
+    QueueWrite,
+)
 from ironkv.modules.queues.state.libraries.common import WORKERS_MAX
 from ironkv.modules.queues.state.view import EDGE_BYTES, Place, Sample, View, fingerprint
 from ironkv.resp.replies import NULL_ARRAY
@@ -95,6 +104,8 @@ HEADERS_BYTES: Final = 16_384
 _is_again: Final = re.compile(rb'"retries": ?[1-9]|"redelivered": ?true').search
 _find_parent: Final = re.compile(rb'"parent_id": ?(null)?').search
 _find_routing_key: Final = re.compile(rb'"routing_key": ?"([^"]*)"').search
+_is_own: Final = re.compile(rb"_kombu\.|celery-task(?:set)?-|unacked_[a-z]+$|\x06\x16\D").search
+"""Matches the other keys of kombu and Celery, which have no common prefix."""
 _PRIORITY: Final = re.compile(rb"(.*?)(\x06\x16|:)\d", re.DOTALL)
 
 
@@ -103,30 +114,30 @@ def claim(view: View, write: QueueWrite) -> JobClaim | None:
     if write.name in PUSHES and _is_message(write.args[-1]):
         headers = write.args[-1][-HEADERS_BYTES:]
         if _is_again(headers) or b".pidbox" in key:
-            return UPKEEP
+            return OWN
         if (parent := _find_parent(headers)) is None:  # of protocol 1, or of kombu alone
             role = JobRole.NEW_OR_ADDED
         else:
             role = JobRole.NEW if parent[1] else JobRole.ADDED
         return JobClaim(role, _place_of(view, key, headers))
-    if write.name in (b"BRPOP", b"RPOP"):
+    is_script = write.name == SCRIPT and key.endswith(b"unacked") and write.keys[1:2] == [key + b"_index"]
+    # A script that takes a job gets a time and one flag for each queue. One that puts a job back has the job.
+    if write.name in (b"BRPOP", b"RPOP") or (is_script and write.args[-1] in (b"0", b"1")):
         for each in write.keys:
             if jobs := view.next_jobs(each, "right")[1]:
                 if b".pidbox" in each or not _is_message(jobs[0]):
-                    return None
+                    break
                 place = _place_of(view, each, jobs[0][-HEADERS_BYTES:])
                 return JobClaim(JobRole.FETCH, place, NULL_ARRAY if write.name == b"BRPOP" else None)
+    if is_script or key.endswith((b"unacked_index", b"unacked_mutex")):
+        return WORK
     if key.endswith(b"unacked"):  # other applications have keys of that name, too
         is_reserved = write.name == b"HSET" and write.args[-1].startswith(b"[{")
         return WORK if is_reserved else FINISH if write.name == b"HDEL" else None
-    if key.endswith((b"unacked_index", b"unacked_mutex")):
-        return WORK
-    if b"_kombu.binding" in key:
-        return UPKEEP
-    if b"celery-taskset-meta-" in key and write.name.startswith(b"SET"):
-        # A chord's group or size, which does not show its sender. A worker would lose the rest of the chord.
-        return JobClaim(JobRole.ADDED)
-    return WORK if b"celery-task-meta-" in key or b"celery-taskset-meta-" in key else None
+    if b"celery-task-meta-" in key:  # the result comes before the worker's next job, and its HDEL may not
+        return FINISH
+    is_token = write.name == b"LPUSH" and key.endswith(b"wake") and write.args[2:] == [b"1"]
+    return OWN if is_token or _is_own(key) else None
 
 
 def _is_message(value: bytes) -> bool:

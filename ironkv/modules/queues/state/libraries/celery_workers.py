@@ -35,7 +35,9 @@ _find_eta: Final = re.compile(rb'"eta": ?"([\w:.+-]+)"').search
 
 def add_abandoned(view: View, place: Place, sample: Sample, leftovers: int) -> int:
     """Count the held jobs as waiting if the last worker was killed. Get and return the old leftovers."""
-    if (workers := view.shared(_subscribed_workers, place.prefix)) is None:
+    workers = view.shared(_subscribed_workers, place.prefix)
+    sample.may_run_job = bool(workers or sample.idle)  # by default, a job is acknowledged before it runs
+    if workers is None:
         return leftovers
     bindings = view.length(place.prefix + BINDING + _CONTROL, b"set")
     if workers or not view.has(place.prefix + b"unacked"):  # a live worker takes back the jobs of all queues

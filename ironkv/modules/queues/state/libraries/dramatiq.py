@@ -1,12 +1,12 @@
 """Dramatiq: a list of ids and a hash of messages. `.DQ` has the delayed jobs, and `.XQ` the dead ones."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from typing import Final
 
-from ironkv.modules.queues.state.claims import SCRIPT, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
-from ironkv.modules.queues.state.libraries.common import ALIVE_MS, WORKERS_MAX, json_number
+from ironkv.modules.queues.state.claims import OWN, SCRIPT, WORK, JobClaim, JobRole, QueueWrite
+from ironkv.modules.queues.state.libraries.common import ALIVE_MS, WORKERS_MAX, as_number, json_number
 from ironkv.modules.queues.state.view import EVERY_HOLDER, Place, Sample, View, fingerprint
 
 DELAYED_MAX: Final = 100
@@ -128,10 +128,8 @@ def sample(view: View, place: Place) -> Sample | None:
 
 # -- requests: one script, whose arguments begin with a command, the time, the queue and the sender's id
 
-_ROLES: Final = {
-    b"enqueue": JobRole.NEW_OR_ADDED, b"fetch": JobRole.FETCH, b"ack": JobRole.FINISH,
-    b"nack": JobRole.FINISH, b"requeue": JobRole.WORK, b"purge": JobRole.UPKEEP, b"qsize": JobRole.UPKEEP,
-}  # fmt: skip
+FRESH_MS: Final = 500
+"""Time between the creation of a message and its enqueuing, above which it must have been delayed."""
 _is_retry: Final = re.compile(rb'"retries": ?[1-9]').search
 _is_result: Final = re.compile(rb"[0-9a-f]{32}$|(?:[^:]+:){3,}[0-9a-f-]{36}$").match
 """Matches the key of a result: `namespace:queue:actor:id`, or by default its MD5 hash."""
@@ -140,31 +138,41 @@ _is_result: Final = re.compile(rb"[0-9a-f]{32}$|(?:[^:]+:){3,}[0-9a-f-]{36}$").m
 def claim(view: View, write: QueueWrite) -> JobClaim | None:
     if write.name == b"LPUSH" and write.previous == [b"DEL", write.key] and _is_result(write.key):
         return WORK
-    if write.name != SCRIPT:
-        return None
     argv = write.argv
-    if not (write.keys or argv) and write.args[0].upper() == b"EVALSHA":
+    if write.name == SCRIPT and not (write.keys or argv) and write.args[0].upper() == b"EVALSHA":
         # Each process first measures Lua's stack. It sends that script's text only after NOSCRIPT.
         text = view.database.keyspace.tables.scripts.texts.get(write.args[1])
-        return UPKEEP if text is None or b"find_max_unpack_size" in text else None
-    if len(write.keys) != 1 or len(argv) < 8 or argv[0] not in _ROLES or not argv[1].isdigit():
-        return None
-    role = _ROLES[argv[0]]
-    _, _, queue, process, *_ = argv
+        return OWN if text is None or b"find_max_unpack_size" in text else None
+    is_dispatch = write.name == SCRIPT and len(argv) >= 8 and argv[0].isalpha() and argv[1].isdigit()
+    if not (is_dispatch and write.keys):
+        return OWN if write.key.startswith(b"dramatiq:") else None
+    command, _, queue, process, *_ = argv
     place = Place("Dramatiq", view.database.index, queue.removesuffix(b".DQ"), write.key + b":")
-    if role is JobRole.NEW_OR_ADDED:
-        held = b"%b__acks__.%b.%b" % (place.prefix, process, place.name)
-        is_retry = _is_retry(argv[-1], max(argv[-1].rfind(b'"options":'), 0))
-        # A worker holds a delayed job until it has added that job to the queue.
-        if view.has(held + b".DQ") or (is_retry and view.has(held)):
-            role = JobRole.WORK
-        elif view.has(held):
-            role = JobRole.ADDED
-    elif role >= JobRole.FINISH:
-        is_idle = role is JobRole.FETCH and not view.has(place.prefix + queue)
-        if is_idle or queue != place.name:  # a delayed job does not run when it is fetched
-            role = JobRole.WORK
+    is_delayed = queue != place.name  # such a job does not run when it is fetched or acknowledged
+    if command == b"enqueue":
+        role = _role_of_message(view, place, argv)
+    elif command == b"fetch":
+        role = JobRole.FETCH if view.has(place.prefix + queue) and not is_delayed else JobRole.WORK
+    elif command in (b"ack", b"nack"):
+        role = JobRole.WORK if is_delayed else JobRole.FINISH
+    elif view.has(place.prefix + b"__heartbeats__"):
+        role = JobRole.OWN
+    else:
+        return None
     return JobClaim(role, place, [], process=process)
+
+
+def _role_of_message(view: View, place: Place, argv: Sequence[bytes]) -> JobRole:
+    """Judge an `enqueue` by the jobs that its process holds."""
+    message = argv[-1]
+    held = b"%b__acks__.%b.%b" % (place.prefix, argv[3], place.name)
+    holds_delayed = view.has(held + b".DQ")  # a worker holds a delayed job until it has added it to the queue
+    if not (holds_delayed or view.has(held)):
+        return JobRole.NEW_OR_ADDED
+    created_ms = json_number(b"message_timestamp", message) or 0
+    is_due = holds_delayed and (as_number(argv[1]) or 0) - created_ms > FRESH_MS
+    is_retry = _is_retry(message, max(message.rfind(b'"options":'), 0))
+    return JobRole.WORK if is_due or is_retry else JobRole.ADDED
 
 
 def backlog(view: View, place: Place) -> int:

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
-from ironkv.modules.queues.state.claims import FINISH, SCRIPT, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
+from ironkv.modules.queues.state.claims import FINISH, OWN, SCRIPT, WORK, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries.common import (
     ALIVE_MS,
     MIXED_MAX,
@@ -151,7 +151,10 @@ _SHARED: Final = (
 )
 """Keys that producers write, too. Counting the running jobs takes a lock, and fails the abandoned ones."""
 _find_kind_of_key: Final = re.compile(rb"(?:(%b)|(%b))(?::|$)" % (_OF_WORKERS, _SHARED)).match
-"""Matches what follows the prefix in a key of RQ. The application may use the same prefix for other data."""
+"""Matches what follows the prefix in a key of RQ.
+
+All other keys behind `rq:` are RQ's, too. A prefix such as `shop:` may also be that of the sessions.
+"""
 _REMOVALS: Final = (b"ZREM", b"SREM", b"DEL", b"UNLINK")
 """Beginnings of the commands with which any client may cancel a job, or clean up the registries."""
 _POPS: Final = (b"BLMOVE", b"LMOVE", b"BLPOP", b"LPOP")
@@ -163,11 +166,12 @@ def claim(view: View, write: QueueWrite) -> JobClaim | None:
         if (found := _find_kind_of_key(key, len(prefix))) and _is_prefix(view, prefix):
             break
     else:
-        return None
+        prefix, usual, _ = key.partition(b"rq:")
+        return OWN if usual and _is_prefix(view, prefix + usual) else None
     if found[1]:
         if write.name == b"HINCRBY":  # a worker counts its successful and its failed jobs
             return FINISH
-        return UPKEEP if write.name.startswith(_REMOVALS) else WORK
+        return OWN if write.name.startswith(_REMOVALS) else WORK
     if write.name in _POPS and found[2] == b"queue":
         sources = write.keys if write.name == b"BLPOP" else [key]
         if (source := next(filter(view.has, sources), None)) is None:
@@ -176,7 +180,7 @@ def claim(view: View, write: QueueWrite) -> JobClaim | None:
         return JobClaim(JobRole.FETCH, place, NULL_ARRAY if write.name.startswith(b"B") else None)
     if found[2] == b"job" and write.name in (b"HSET", b"HMSET", SCRIPT):
         return _claim_of_job(view, write, prefix)
-    return UPKEEP
+    return OWN
 
 
 def _is_prefix(view: View, prefix: bytes) -> bool:
@@ -189,7 +193,7 @@ def _claim_of_job(view: View, write: QueueWrite, prefix: bytes) -> JobClaim:
     created = args[args.index(b"created_at") + 1] if b"created_at" in args[:-1] else None
     stored = view.fields(write.key)
     if args[2] == b"last_heartbeat" or (stored and created in (None, stored.get(b"created_at"))):
-        return UPKEEP
+        return OWN
     if b"origin" not in args[:-1]:
         return JobClaim(JobRole.NEW_OR_ADDED)
     name = args[args.index(b"origin") + 1]

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from ironkv.modules.queues.state.claims import FINISH, SCRIPT, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
+from ironkv.modules.queues.state.claims import FINISH, OWN, SCRIPT, WORK, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries.common import bytes_behind
 from ironkv.modules.queues.state.view import EVERY_HOLDER, Place, Sample, View, fingerprint
 from ironkv.resp.replies import NULL_ARRAY
@@ -51,20 +51,18 @@ def sample(view: View, place: Place) -> Sample | None:
 
 def claim(view: View, write: QueueWrite) -> JobClaim | None:
     key = write.key
-    if key.startswith((_JOB, b"saq:abort:")):
-        return UPKEEP if write.previous or view.has(key) else None
     if not (found := _OF_QUEUE.fullmatch(key)):
-        return None
+        return OWN if key.startswith(PREFIX) else None
     place = Place("SAQ", view.database.index, found[1], PREFIX)
     if write.name == SCRIPT and found[2] == b"incomplete":
         # A worker adds the jobs of its timetable before it looks for due jobs, and would never get to these.
         is_cron = any(each.startswith(b"%b%b:cron:" % (_JOB, place.name)) for each in write.keys)
-        return JobClaim(JobRole.ADDED if is_cron else JobRole.NEW_OR_ADDED, place)
+        return JobClaim(JobRole.OWN if is_cron else JobRole.NEW_OR_ADDED, place)
     if write.name in (b"BLMOVE", b"BRPOPLPUSH") and view.has(key):
         return JobClaim(JobRole.FETCH, place, NULL_ARRAY)
     if write.name == b"LREM" and found[2] == b"active" and not write.previous:
         return FINISH
-    return UPKEEP if found[2] in (b"incomplete", b"queued", b"active") else WORK
+    return OWN if found[2] in (b"incomplete", b"queued", b"active") else WORK
 
 
 def backlog(view: View, place: Place) -> int:

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from ironkv.modules.queues.state.claims import SCRIPT, UPKEEP, WORK, JobClaim, JobRole, QueueWrite
+from ironkv.modules.queues.state.claims import OWN, SCRIPT, WORK, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries.common import (
     MIXED_MAX,
     WORKERS_MAX,
@@ -170,11 +170,10 @@ def sample(view: View, place: Place) -> Sample | None:
 FRESH_S: Final = 0.5
 """Seconds between the creation of a job and its push, above which the job must have been scheduled."""
 _find_own_key: Final = re.compile(
-    rb"(?P<queue>queue:.+)|(?P<set>schedule|retry|dead)|(?P<shared>queues)|processes"
-    rb"|stat:(?:processed|failed)(?::[\d-]+)?|[jh]\|.*|it-[0-9a-f]{24}"
-    rb"|[^:]+:\d+:[0-9a-f]{12}(?::work(?:ers)?)?"
+    rb"(?P<queue>queue:.+)|(?P<set>schedule|retry|dead)|(?P<shared>queues)|process(?:es|_cleanup)"
+    rb"|stat:(?:processed|failed)(?::[\d-]+)?|(?P<process>[^:]+:\d+:[0-9a-f]{12}(?::work(?:ers)?)?)"
 ).fullmatch
-"""Matches what follows the prefix: also counters, metrics, iterations, and the keys of a process."""
+"""Matches the keys of jobs, and what a process writes before its first job. Sidekiq has no prefix."""
 
 
 def claim(view: View, write: QueueWrite) -> JobClaim | None:
@@ -187,8 +186,7 @@ def claim(view: View, write: QueueWrite) -> JobClaim | None:
     if write.name == b"BRPOP":
         for key in write.keys:
             if jobs := view.next_jobs(key, "right")[1]:
-                # A thread asks for a job only when it has finished the last one, and reports nothing else.
-                fetch = JobClaim(JobRole.FINISH_AND_FETCH, _place_of(view, key, prefix), NULL_ARRAY)
+                fetch = JobClaim(JobRole.FETCH, _place_of(view, key, prefix), NULL_ARRAY)
                 return fetch if _is_job(jobs[0]) else None
         return None
     if write.name in (b"LPUSH", b"RPUSH", b"ZADD"):
@@ -197,15 +195,16 @@ def claim(view: View, write: QueueWrite) -> JobClaim | None:
         if write.name == b"RPUSH" or found["set"] == b"retry":
             return WORK
         if found["set"] == b"dead":  # Sidekiq's web page also kills jobs
-            return UPKEEP
+            return OWN
         if _has_waited(write):
-            return UPKEEP  # or a producer was paused, whose next job must not pass for a worker's
+            return OWN  # or a producer was paused, whose next job must not pass for a worker's
         return JobClaim(JobRole.NEW_OR_ADDED, _place_of(view, write.key, prefix))
-    if found["queue"] or not _is_in_use(view, prefix):
+    is_of_process = write.name in (b"HSET", b"HMSET", b"EXPIRE")
+    if found["queue"] or (found["process"] and not is_of_process) or not _is_in_use(view, prefix):
         return None
     if found["set"]:  # the script that takes a due job, which the same connection pushes next
         return WORK if write.name == SCRIPT else None
-    return UPKEEP if found["shared"] or write.name == b"SREM" else WORK
+    return OWN if found["shared"] or write.name == b"SREM" else WORK
 
 
 def _is_job(value: bytes) -> bool:
