@@ -284,6 +284,17 @@ def test_a_running_job_keeps_its_room_through_a_failover(make_shop, share):
     assert shop.can_lock()
 
 
+@pytest.mark.parametrize("model", [Celery, Sidekiq])
+def test_the_first_job_of_a_drain_keeps_its_room_through_an_immediate_failover(make_shop, model):
+    shop = make_shop(3)
+    queue = model()
+    fill_completely(shop, queue)
+    shop.use_margin(0.1)
+    assert shop.fetch(queue)
+    shop.fail_over()
+    assert shop.can_lock()
+
+
 def test_a_failover_opens_no_room_while_the_workers_are_down(make_shop):
     shop = make_shop(3)
     fill_completely(shop, Celery())

@@ -150,6 +150,7 @@ class Drain:
             return False
         if place == self._held:
             self._held = None
+        self._watch.note_handed_out()
         return True
 
     # -- what a request means

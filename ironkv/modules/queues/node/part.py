@@ -66,21 +66,19 @@ class QueueReports(Feature):
     def _shortage(self, sampled: SampledQueues) -> Fields:
         """Report what the backlogs have to do with a lack of memory or disk space."""
         yield "queues_backlog_bytes", sampled.backlog_bytes
-        scarcity = self.server.admission.triage.room.scarcity
-        is_short = self.server.admission.triage.has_queues
+        triage = self.server.admission.triage
+        scarcity = triage.room.scarcity
+        is_short = triage.has_queues
         if is_short:
             yield "queues_limit", scarcity.limit.name
             if (group := largest_group(self.keyspace)) is not None:
-                yield (
-                    "queues_largest_keys",
-                    msgspec.json.encode((readable(group.prefix), group.size)).decode(),
-                )
+                largest = readable(group.prefix), group.size
+                yield "queues_largest_keys", msgspec.json.encode(largest).decode()
         # A follower does not judge its memory, but the doctor advises about it, too.
         capacity = scarcity.capacity if is_short else self.keyspace.size_bytes()
-        is_backlogged = has_backlog(sampled.backlog_bytes, capacity) and is_long(
-            sampled.longest_bytes, capacity
-        )
-        if (hold := self._drain.hold(self.server.admission.triage.room)) is not None:
+        is_backlogged = has_backlog(sampled.backlog_bytes, capacity)
+        is_backlogged &= is_long(sampled.longest_bytes, capacity)
+        if (hold := self._drain.hold(triage.room)) is not None:
             yield "queues_held", hold.title
             yield "queues_held_kind", hold.kind
             if hold.wait_s < inf:

@@ -44,6 +44,8 @@ WAITED_UNUSED_MS: Final = 86_400_000
 KIND_MAX: Final = {"stream": 1_000, "list": 200, "sorted set": 200}
 """Maximum queues of the kinds without a library, so that these cannot crowd out the libraries' queues."""
 FAILING_MAX: Final = 5
+UNSEEN_JOB_MS: Final = 15_000
+"""Time for which the keys may not show a job that has begun. Sidekiq reports its jobs every ten seconds."""
 _WAITED_KINDS: Final = ("list", "sorted set")
 
 
@@ -123,6 +125,7 @@ class QueueWatch(Feature):
         self._found: dict[Place, None] = {}
         """Queues that the search has found since the start of the last round."""
         self._has_searched = False
+        self._job_unseen_until_ms = 0.0
         self._search = _PacedJob(self._search_steps, SEARCH_MS)
         self._jobs = [_PacedJob(self._round_steps, ROUND_MS), self._search]
         self._credit_ns = float(STEP_NS)
@@ -139,6 +142,13 @@ class QueueWatch(Feature):
         if self._received_ms is None or clock.boot_ms() - self._received_ms > CURRENT_MS:
             return None
         return self._sampled
+
+    def note_handed_out(self) -> None:
+        """Tell the followers that a job is out. A new leader must give it room before any round shows it."""
+        self._job_unseen_until_ms = clock.boot_ms() + UNSEEN_JOB_MS
+        if not self._sampled.may_run_jobs:
+            self._sampled.has_library = self._sampled.may_run_jobs = True
+            self._tell_all()
 
     def _work(self) -> None:
         if not (self.group.leading and self.group.is_serving):
@@ -239,11 +249,16 @@ class QueueWatch(Feature):
         result.sampled_ms = self.group.leader_time_ms()
         yield
         self._limit_growth(result)
+        if clock.boot_ms() < self._job_unseen_until_ms:
+            result.has_library = result.may_run_jobs = True
         self._adopt(result)
         if not (known or result.queues):  # a cluster without queues sends no messages
             return
         yield
-        message = ToldQueues(pack_fast(result))
+        self._tell_all()
+
+    def _tell_all(self) -> None:
+        message = ToldQueues(pack_fast(self._sampled))
         for peer in self.group.reachable():
             self.group.channel.send(peer, message)
 
@@ -275,6 +290,7 @@ class QueueWatch(Feature):
             is_from_leader = not self.group.loading and peer == self.group.leader()
             if is_from_leader or sampled.sampled_ms > self._sampled.sampled_ms:
                 self._adopt(sampled)
+                self._job_unseen_until_ms = clock.boot_ms() + UNSEEN_JOB_MS if sampled.may_run_jobs else 0.0
 
     def _adopt(self, sampled: SampledQueues) -> None:
         self._sampled = sampled
