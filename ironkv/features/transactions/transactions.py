@@ -146,10 +146,8 @@ class Transactions(Feature):
                 self.group.leading or self.elsewhere.is_provided or runs_at_follower(client, command, args)
             ):
                 return self.server.writes.not_leader(client, command, args)
-            # Only the whole transaction shows whether it is a job library's, which may carry any write.
-            triage = self._admission.triage
-            if self._admission.space_error is not None and not (
-                triage.has_queues or triage.concerns([*queue.commands[-1:], (command, args)], client.db_index)
+            if self._admission.space_error is not None and not self._may_be_of_library(
+                client, queue, command, args
             ):
                 space_error = self._admission.space_error_for(command)
                 if space_error is not None and (self.group.leading or space_error is OUT_OF_MEMORY):
@@ -159,6 +157,13 @@ class Transactions(Feature):
             queue.commands.clear()
             return CommandError(TOO_LARGE)
         return None
+
+    def _may_be_of_library(
+        self, client: Client, queue: TransactionQueue, command: Command, args: Args
+    ) -> bool:
+        """Return whether only EXEC can judge a write, because a library's transaction may carry any."""
+        triage = self._admission.triage
+        return triage.has_queues or triage.concerns([*queue.commands[-1:], (command, args)], client.db_index)
 
     def queue_of(self, commands: list[tuple[Command, Args]]) -> TransactionQueue:
         """Rebuild the queue of a transaction whose commands have already passed all checks."""
