@@ -78,10 +78,10 @@ PLANTS = (
         BACKLOG,
     ),
     Plant(
-        "backlog: workers are refused together with other new data",
-        "server/admission.py",
-        "return None if ruling is Ruling.SPARED else ruling",
-        "return self.space_error if ruling is Ruling.SPARED else ruling",
+        "backlog: the writes of a job are refused together with other new data",
+        "server/triage.py",
+        "return None if self.room.takes_any_write else self._refusal",
+        "return self._refusal",
         BACKLOG,
     ),
 )
