@@ -33,9 +33,9 @@ class JobOperations:
         """Return the operation for one command, or for a transaction of several. It must be sent now."""
         tick = next(self._ticks)
         if len(commands) > 1:
-            # The usual mark, a SET, would be other new data, for which even a worker gets OOM.
+            # A library's transaction may carry any write, so the mark does not change what is refused.
             mark = b"%d" % tick
-            parts: list[Any] = [*commands, [b"HDEL", MARK_KEY, mark]]
+            parts: list[Any] = [*commands, [b"SET", MARK_KEY, mark]]
             operation = Operation(session, Kind.MARKED, parts, is_transaction=True, mark=mark)
         else:
             row = row_of(commands[0])

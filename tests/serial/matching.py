@@ -141,7 +141,7 @@ def _is_foreign(item: list[Any]) -> bool:
 
 def _match_mark(logged: Logged, by_mark: dict[bytes, Operation]) -> None:
     commands = [each for each in logged.item[-1] if isinstance(each, list)]
-    marks = [each[2] for each in commands if each[:2] in ([b"SET", MARK_KEY], [b"HDEL", MARK_KEY])]
+    marks = [each[2] for each in commands if each[:2] == [b"SET", MARK_KEY]]
     if not marks:
         must(all(map(_is_foreign, commands)), f"entry {logged.index} has writes of nobody: {logged.item}")
         return

@@ -143,7 +143,7 @@ def test_what_one_redis_could_not_do_is_rejected(
             "has a refused write",
             [PUSH, PUSH],
             [b"OK", OOM, OOM, b"QUEUED", ErrorReply("EXECABORT Transaction discarded")],
-            [b"EXEC", 0, [PUSH, PUSH, [b"HDEL", b"mark", b"3"]]],
+            [b"EXEC", 0, [PUSH, PUSH, [b"SET", b"mark", b"3"]]],
         ),
         ("no client got it", [FETCH], [None], FETCH),
     ],

@@ -147,17 +147,23 @@ def test_nodes_wait_after_the_loss_of_their_disks(seed: int, has_survivor: bool)
 @pytest.mark.slow
 @pytest.mark.system
 @pytest.mark.parametrize("seed", [409, 421], ids=["followers forward", "followers reject"])
-def test_a_backlog_drains_through_failovers(seed: int) -> None:
+@pytest.mark.parametrize("is_outpaced", [False, True], ids=["few sessions", "sessions outpace the drain"])
+def test_a_backlog_drains_through_failovers(seed: int, is_outpaced: bool) -> None:
     with place() as path, server.running(REDIS.require()) as redis:
         cluster = Cluster(seed, path, redis=redis)
         with cluster._applied():
             cluster._calm()
             cluster.world.run_until(2500)
-            backlog.Backlog(cluster, cluster.knobs.chance("backlog")).run()
-    assert {*+cluster.backlog_counts} >= {
-        "new jobs refused", "sessions refused", "writes of workers in the margin", "failovers",
-        "replies equal to Redis's",
+            phase = backlog.Backlog(cluster, cluster.knobs.chance("backlog"))
+            phase.is_outpaced = is_outpaced
+            phase.run()
+    expected = {
+        "new jobs refused", "sessions refused", "sessions in the margin", "writes of workers in the margin",
+        "writes of jobs in the margin", "failovers", "replies equal to Redis's",
     }  # fmt: skip
+    if is_outpaced:
+        expected |= {"fetches held back", "writes in a portion", "jobs in a try", "failovers while outpaced"}
+    assert {*+cluster.backlog_counts} >= expected
 
 
 def test_a_paused_node_accepts_a_connection_before_it_reads_from_it(calm: Cluster) -> None:
