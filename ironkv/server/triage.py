@@ -97,24 +97,25 @@ class Triage:
         return None if self.room.takes_any_write else self._refusal
 
     @property
-    def _applies(self) -> bool:
+    def applies(self) -> bool:
+        """Whether this node is a leader that is short, and has a rule to ask."""
         return self.room.scarcity.fill >= NEARLY_FULL and self.rule.is_provided and self._group.leading
 
     @property
     def has_queues(self) -> bool:
-        """Whether this node is a leader that is short, and has job queues."""
-        return self._applies and self.rule.current.has_queues()
+        """Whether triage applies, and the node is known to have job queues."""
+        return self.applies and self.rule.current.has_queues()
 
     def concerns(self, requests: Requests, index: int) -> bool:
         """Return whether `judge` must decide about the last command, together with its whole transaction."""
-        return self._applies and self.rule.current.knows(requests, index)
+        return self.applies and self.rule.current.knows(requests, index)
 
     def judge(
         self, sender: object, requests: Requests, index: int, *, may_hold: bool = True
     ) -> HeldFetch | NotAvailable | None:
         """Return why a request must not run, or None. Only with `may_hold` can a fetch be held back."""
         ruling: Ruling | HeldFetch | OutOfSpace = Ruling.AS_USUAL
-        if self._applies:
+        if self.applies:
             ruling = self.rule.current.judge(sender, requests, index, self.room, may_hold=may_hold)
         if not isinstance(ruling, Ruling):
             return ruling
@@ -128,7 +129,7 @@ class Triage:
     def spares(self, sender: object, requests: Requests, index: int) -> bool:
         """Return whether a request on a draft may add data in spite of `space_error`."""
         return (
-            self._applies and self.room.takes_own_writes and self.rule.current.spares(sender, requests, index)
+            self.applies and self.room.takes_own_writes and self.rule.current.spares(sender, requests, index)
         )
 
     def delayed_reply(self, held: HeldFetch) -> ReplyFuture:

@@ -244,7 +244,7 @@ class Blocking(Feature, Observer):
         Triage must see the job, so no attempt follows a push that is not applied yet.
         """
         admission = self.server.admission
-        if not admission.triage.has_queues:
+        if not admission.triage.applies:
             return False
         if follows:
             return True

@@ -170,6 +170,16 @@ def test_a_blocked_worker_is_woken_only_with_room(shop, model, has_room):
     assert shop.worker.call(b"LLEN", request[1]) == (not has_room)
 
 
+def test_a_blocked_worker_gets_room_before_the_search_has_found_its_queue(shop):
+    shop.add_sessions()
+    blocked = shop.leader.client()
+    blocked.raw(encode(words("BRPOP", "mail", 0)))
+    shop.cluster.settle()
+    shop.work(Celery().retry(0))
+    assert blocked.take()[0][0] == b"mail"
+    assert shop.can_lock()
+
+
 def test_kept_results_stop_their_own_queue_but_not_a_drain_that_frees_memory(shop):
     keeping, freeing = BullMQ("reports"), Celery("mail")
     shop.fill(keeping, 25)
