@@ -21,6 +21,8 @@ The table (docs/under-faults.md) adds these:
     load            an application whose producer keeps sending, and the count of its jobs
     trial           all applications on one store, through one fault
     backlog         the rows in which a backlog fills the store before the worker starts
+    backlog_trial   one library on one full store, and the count of its jobs
+    shared_machine  the free memory of a small machine that all nodes share
     restarts        the rows in which a worker fails, many times in each cell
     verdict         the three rules, and their exceptions
     preparation     the check for missing programs, and the processes of the trials

@@ -13,6 +13,7 @@ from ironkv.admin.client.connection import Client, ErrorReply
 from ironkv.admin.local.background import BackgroundProgram
 from ironkv.system.cgroups import safe_maxmemory
 from ironkv.testing import Cluster, free_ports, surroundings, wait_for, watchdog
+from tests.applications.shared_machine import SharedMachine
 from tests.chaos.hosts import build_weather, write_weather
 from tests.chaos.network import Network
 from tests.long_run.containers import control_group
@@ -30,6 +31,15 @@ class Limits(NamedTuple):
     disk_mb: int = 0
     container_mb: int = 0
     """Limit of a control group, from which IronKV derives its default `maxmemory`."""
+    quota_mb: int = 0
+    shared_disk_mb: int = 0
+    """Size of one disk for all nodes."""
+    machine_mb: int = 0
+    """Memory of one machine for all nodes."""
+
+    @property
+    def apply_to_redis(self) -> bool:
+        return not (self.quota_mb or self.shared_disk_mb or self.machine_mb)
 
 
 NO_LIMITS: Final = Limits()
@@ -72,6 +82,14 @@ class Store(contextlib.ExitStack):
     def _launch(self) -> None:
         raise NotImplementedError
 
+    def restart_with(self, maxmemory_mb: int) -> None:
+        """Stop all servers, and start them with another `maxmemory`."""
+        raise NotImplementedError
+
+    def crashes(self) -> int:
+        """Return the number of servers that have exited by themselves, or were OOM-killed."""
+        raise NotImplementedError
+
     def _run(self, program: BackgroundProgram) -> None:
         program.start()
         self.callback(shutil.copy, program.log_path, self.logs)
@@ -112,15 +130,24 @@ class IronKV(Store):
     ) -> None:
         super().__init__(logs, network, limits)
         self._python = python
+        self._machine: SharedMachine | None = None
+        self._killed = 0
 
     def _launch(self) -> None:
         limits = self._limits
-        settings = {"limits": {"maxmemory": f"{limits.maxmemory_mb}mb"}} if limits.maxmemory_mb else None
+        settings = {"limits": {"maxmemory": f"{limits.maxmemory_mb}mb"}} if limits.maxmemory_mb else {}
+        if limits.quota_mb:
+            settings["disk"] = {"quota": f"{limits.quota_mb}mb"}
         self.cluster = Cluster(settings=settings, environment={"PYTHONPATH": ""})
         self.callback(self.cluster.close)
+        if limits.shared_disk_mb:
+            self.enter_context(small_disk(self.cluster.nodes[0].data_dir.parent, limits.shared_disk_mb << 10))
+        if limits.machine_mb:
+            self._machine = SharedMachine(self._directory / "meminfo", limits.machine_mb, self.cluster.nodes)
+            self.callback(self._machine.close)
         for node in self.cluster.nodes:
             self._shrink_disk(node.data_dir)
-            inside: tuple[str, ...] = ()
+            inside = self._machine.inside if self._machine else ()
             if limits.container_mb:
                 inside = self.enter_context(control_group(f"{self.port}-{node.id}", limits.container_mb))
             node.command = (*inside, *self._with_disk(node.id), self._python, "-m", "ironkv")
@@ -136,6 +163,25 @@ class IronKV(Store):
         self._run(self.proxy)
         self._proxy_words = words
         self._replacements = 0
+
+    def restart_with(self, maxmemory_mb: int) -> None:
+        self.cluster.stop()
+        for node in self.cluster.nodes:
+            file = node.settings.config
+            file.write_text(
+                file.read_text().replace(f'"{self._limits.maxmemory_mb}mb"', f'"{maxmemory_mb}mb"')
+            )
+        self._limits = self._limits._replace(maxmemory_mb=maxmemory_mb)
+        self.cluster.start()
+
+    def kill_leader(self) -> None:
+        """Kill the leader for good. `crashes` does not count it."""
+        self.cluster.kill_leader()
+        self._killed += 1
+
+    def crashes(self) -> int:
+        exited = sum(node.process() is None for node in self.cluster.nodes) - self._killed
+        return exited + bool(self._machine and self._machine.was_exhausted)
 
     def replace_proxy(self) -> None:
         """Start a proxy with `--replace`, and wait until the old one has exited."""
@@ -171,5 +217,22 @@ class Redis(Store):
             safe_maxmemory(limits.container_mb << 20) if limits.container_mb else limits.maxmemory_mb << 20
         )
         words += ["--maxmemory", str(maxmemory)]
+        self._words = words
         self.server = Program("redis", words, self._directory)
         self._run(self.server)
+
+    def restart_with(self, maxmemory_mb: int) -> None:
+        self.server.stop()
+        words = [*self._words, "--maxmemory", f"{maxmemory_mb}mb"]  # the last value counts
+        self.server = Program("redis", words, self._directory)
+        self._run(self.server)
+
+        def has_loaded() -> bool:
+            with contextlib.suppress(OSError, ErrorReply), Client("127.0.0.1", self.port, 60) as client:
+                return bool(client.call("DBSIZE"))
+            return False
+
+        wait_for(has_loaded, "Redis has loaded its data", 60)
+
+    def crashes(self) -> int:
+        return int(self.server.process() is None)

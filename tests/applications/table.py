@@ -2,7 +2,7 @@
 
 docs/under-faults.md has the rules. The exit status is 1 if a cell is red or a fault
 could not be run, and 2 if a program is missing. The faults of the network, and the backlogs
-that fill a disk or a container, need root.
+that fill a disk, a container or a machine, need root.
 """
 
 import argparse
@@ -21,6 +21,7 @@ from random import Random
 from typing import Any, Final
 
 from tests.applications import backlog, catalog, preparation, report, restarts, trial
+from tests.applications.backlog_trial import Drained
 from tests.applications.catalog import ROOT
 from tests.applications.faults import FAULTS
 from tests.applications.load import Counts
@@ -62,11 +63,7 @@ def main() -> int:
     asked = _arguments()
     # The backlogs and the faults of workers have their own libraries, and only they run Sidekiq, arq and SAQ.
     fillings = [
-        (each, name)
-        for each in asked.faults
-        if each in backlog.FAULTS
-        for name in asked.applications
-        if name in backlog.LIBRARIES
+        (each, name) for each in asked.faults for name in asked.applications if backlog.has_cell(each, name)
     ]
     of_workers = [
         (each, name) for each in asked.faults for name in asked.applications if restarts.has_cell(each, name)
@@ -99,7 +96,7 @@ def main() -> int:
         rows[fault] = _read_row(file)
         _print_row(rows[fault], results / fault)
     drain = partial(backlog.run, python=python)
-    drained = _run_cells(fillings, results, drain, backlog.Drained, lambda _, __, ours, ___: ours.is_green)
+    drained = _run_cells(fillings, results, drain, Drained, lambda _, __, ours, ___: ours.is_green)
     restart = partial(restarts.run, python=python, restarts=asked.restarts)
     tallies = _run_cells(of_workers, results, restart, restarts.Tally, restarts.is_green)
     if asked.write and rows:
@@ -145,7 +142,10 @@ def _run_cells[T](
     outcome: Callable[..., T],
     is_green: Callable[[str, str, T, T], bool],
 ) -> dict[tuple[str, str], tuple[T, T]]:
-    """Run each pair of a fault and a library on both stores. Leave out those that could not be run."""
+    """Run each pair of a fault and a library on both stores. Leave out those that could not be run.
+
+    The outcome on Redis is None if Redis has no such fault.
+    """
     if any(library not in (*WORKLOADS, restarts.SOCKET_LOOP) for _, library in cells):
         catalog.install()
     found = {}
@@ -165,10 +165,10 @@ def _run_cells[T](
             traceback.print_exc()
             print(f"✗ {fault} could not be run with {library}. Its logs are in {logs}", flush=True)
             continue
-        ironkv, redis = (outcome(*each) for each in json.loads(file.read_text()))
+        ironkv, redis = (each and outcome(*each) for each in json.loads(file.read_text()))
         found[fault, library] = ironkv, redis
         mark = "✓" if is_green(fault, library, ironkv, redis) else "✗"
-        print(f"{mark} {fault}: {library:9} IronKV {ironkv!s:45} Redis {redis}", flush=True)
+        print(f"{mark} {fault}: {library:9} IronKV {ironkv!s:45} Redis {redis or '–'}", flush=True)
     return found
 
 

@@ -8,7 +8,7 @@ from arq import Retry, create_pool
 from arq.connections import RedisSettings
 
 
-async def record(context: object, number: int, payload: str) -> int:
+async def record(context: object, number: int, payload: str) -> int | str:
     try:
         return ledger.record(number, payload)
     except ledger.FirstRun:

@@ -13,6 +13,10 @@ app.config_from_object({"broker_url": ledger.URL, "result_backend": ledger.URL} 
 if ledger.HAS_REMEDY:
     app.conf.broker_transport_options = {"global_keyprefix": f"{{celery-{ledger.REMEDY}}}"}
     app.conf.result_backend_transport_options = {"global_keyprefix": f"{{celery-{ledger.REMEDY}}}"}
+if ledger.HAS_ONE_MORE_KEY:
+    import one_more_key
+
+    one_more_key.patch_kombu()
 app.set_default()  # for the producer's threads
 retries = {"autoretry_for": (ledger.FirstRun,), "default_retry_delay": 1} if ledger.FAILS_ONCE else {}
 record = app.task(name="record", ignore_result=False, **retries)(ledger.record)

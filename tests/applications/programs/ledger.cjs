@@ -4,7 +4,8 @@ const { appendFileSync } = require("node:fs");
 const { createInterface } = require("node:readline");
 
 exports.url = process.env.URL;
-exports.record = (number) => appendFileSync(process.env.DONE, `${number}\n`);
+exports.note = (suffix, line) => appendFileSync(process.env.DONE + suffix, `${line}\n`);
+exports.record = (number) => exports.note("", number);
 exports.produce = async (submit) => {
   for await (const line of createInterface({ input: process.stdin })) {
     const [number, , , size = 0] = line.split(" ").map(Number);

@@ -1,6 +1,7 @@
 """What the Python programs share with the campaign."""
 
 import contextlib
+import functools
 import os
 import re
 import sys
@@ -8,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 URL = os.environ["URL"]
 REMEDY = os.environ.get("REMEDY", "")
@@ -16,6 +17,12 @@ HAS_REMEDY = bool(REMEDY)
 JOB_S = float(os.environ.get("JOB_S", "0"))
 FAILS_ONCE = "FAILS_ONCE" in os.environ
 """Whether each tenth job fails at its first run. The programs then retry a job after about a second."""
+JOBS_WRITE = "JOBS_WRITE" in os.environ
+"""Whether each job takes a lock, writes a cache entry, and returns a result for its library to store."""
+LONG_JOBS = int(os.environ.get("LONG_JOBS", "0"))
+"""Number of jobs, from the first on, that run until the file `DONE.release` exists. Needs `JOBS_WRITE`."""
+HAS_ONE_MORE_KEY = "ONE_MORE_KEY" in os.environ
+"""Whether the library is patched as one_more_key.py describes."""
 SETTINGS = {}
 """Names that the code from a guide defines. Empty if the program runs with its library's defaults."""
 if code := os.environ.get("SETTINGS"):
@@ -88,13 +95,52 @@ def has_run(number: int) -> bool:
     return str(number) in Path(os.environ["DONE"]).read_text().split()
 
 
-def record(number: int, _payload: str = "", duration_s: float = JOB_S) -> int:
+def note(suffix: str, line: object) -> None:
+    """Append a line to the file `DONE`, or with a suffix to a file such as `DONE.refused`."""
+    with Path(os.environ["DONE"] + suffix).open("a") as file:
+        file.write(f"{line}\n")
+
+
+def record(number: int, _payload: str = "", duration_s: float = JOB_S) -> int | str:
     """Carry out a job."""
-    time.sleep(duration_s)
-    failed = Path(f"{os.environ['DONE']}.{number}")
-    if FAILS_ONCE and number % 10 == 0 and not failed.exists():
-        failed.touch()
-        raise FirstRun(number)
-    with Path(os.environ["DONE"]).open("a") as file:
-        file.write(f"{number}\n")
-    return number
+    with _writing(number) if JOBS_WRITE else contextlib.nullcontext():
+        time.sleep(duration_s)
+        failed = Path(f"{os.environ['DONE']}.{number}")
+        if FAILS_ONCE and number % 10 == 0 and not failed.exists():
+            failed.touch()
+            raise FirstRun(number)
+    note("", number)
+    return f"result#{number}#" if JOBS_WRITE else number
+
+
+@contextlib.contextmanager
+def _writing(number: int) -> Iterator[None]:
+    """Hold a lock around a job, and cache its outcome. Note it if a full store refuses any of that."""
+    note(".began", number)
+    client = _client_of_jobs()
+    try:
+        # A job that finds its lock taken runs all the same, so that the lock hides no second run.
+        client.set(f"lock:{number}", 1, nx=True, ex=60)
+        try:
+            while number <= LONG_JOBS and not Path(f"{os.environ['DONE']}.release").exists():
+                time.sleep(0.1)
+            yield
+            client.set(f"cache:{number}", os.urandom(1_000), ex=3_600)
+        finally:
+            client.delete(f"lock:{number}")
+    except Exception as error:
+        if is_refusal(error):
+            note(".refused", f"{number} {error!r}")
+        raise
+
+
+def is_refusal(error: Exception) -> bool:
+    """Return whether the store was full. redis-py turns the word OOM into the name of a class."""
+    return bool(re.search(r"OutOfMemory|OOM|MISCONF", f"{type(error).__name__} {error}"))
+
+
+@functools.cache
+def _client_of_jobs() -> Any:
+    import redis  # the programs without a library run without it
+
+    return redis.Redis.from_url(URL)

@@ -9,7 +9,7 @@ from saq import Queue
 queue = Queue.from_url(ledger.URL)
 
 
-async def record(context: object, *, number: int, payload: str) -> int:
+async def record(context: object, *, number: int, payload: str) -> int | str:
     return ledger.record(number, payload)
 
 
