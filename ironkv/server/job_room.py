@@ -8,7 +8,8 @@ With `maxmemory 100mb`, the margin has 48 MB:
 
     data     fill   what happens
     100 MB   1      Sessions are refused, because no job is out. A worker can still start.
-    100 MB   1      The worker takes a job. All writes but new jobs now pass, up to 124 MB.
+    100 MB   1      The worker takes a job. All writes now pass, except jobs for long queues.
+                    They may take the data to 124 MB.
     112 MB   1.25   Sessions grow faster than the jobs free memory. No further job is handed out.
     136 MB   1.75   The room of the last job is used up, and sessions are refused again.
     143 MB   1.9    Up to here, each job that finishes passes a portion on to the jobs that were prefetched.
@@ -62,7 +63,7 @@ class JobRoom:
         self.scarcity = Scarcity()
         """The last measurement."""
         self.ceiling = FULL
-        """Soft fill up to which any write but a new job passes."""
+        """Soft fill up to which any write passes, except a new job for a long queue."""
         self.end = EXHAUSTED
         """Soft fill up to which a library's own writes pass."""
         self._try_ends: dict[Hashable, float] = {}
@@ -79,6 +80,9 @@ class JobRoom:
         if scarcity.fill < NEARLY_FULL and not scarcity.is_evicting:
             self.close()
             return
+        self._trim()
+
+    def _trim(self) -> None:
         # The memory that a drain frees must not become more room, or sessions could take it back.
         top = self._soft_fill + ROOM
         self.ceiling = min(self.ceiling, top)
@@ -164,6 +168,13 @@ class JobRoom:
         self.note_running_job()
         fill = self._soft_fill
         self.ceiling = max(self.ceiling, fill + (self.end - FOR_LIBRARIES - fill) * PORTION_SHARE)
+
+    def add_result(self, size: int) -> None:
+        """Move the room up by a job's result. A worker with 32 prefetched jobs may store 32 large ones."""
+        fill = size / max(self.scarcity.margin, 1)
+        self.ceiling += fill
+        self.end += fill
+        self._trim()
 
     def let_workers_start(self) -> None:
         """Move `end` if the data has nearly reached it, but at most once in each pause.

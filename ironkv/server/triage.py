@@ -33,8 +33,6 @@ type Requests = Sequence[tuple[Command, Args]]
 class Ruling(Enum):
     """How far a request may go into the margin."""
 
-    NEW_JOB = auto()
-    """Not at all."""
     AS_USUAL = auto()
     """As far as the room is open."""
     OWN = auto()
@@ -119,8 +117,6 @@ class Triage:
             ruling = self.rule.current.judge(sender, requests, index, self.room, may_hold=may_hold)
         if not isinstance(ruling, Ruling):
             return ruling
-        if ruling is Ruling.NEW_JOB:
-            return self._refusal
         if ruling is Ruling.OWN and self.room.takes_own_writes:
             return None
         error = self.space_error

@@ -13,7 +13,7 @@ from typing import Final
 NEARLY_FULL: Final = 0.9
 """Fill from which a node refuses new jobs for a long queue."""
 FULL: Final = 1.0
-"""Fill from which a node refuses all new jobs, and other new data unless jobs have been handed out."""
+"""Fill from which a node refuses new data, unless jobs have been handed out."""
 EXHAUSTED: Final = 2.0
 """The end of the margin."""
 

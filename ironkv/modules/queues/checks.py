@@ -94,8 +94,8 @@ def _filling(leader: NodeStatus) -> Iterator[Finding]:
     elif "queues_are_refused" in info:
         yield warning(
             FILLING,
-            f"all new jobs are refused, because the leader's {limit.noun} is full. {_contents(leader)}. "
-            f"Delete other data, or {limit.remedy}",
+            f"the leader's {limit.noun} is full, so new jobs are refused, or soon will be. "
+            f"{_contents(leader)}. Delete other data, or {limit.remedy}",
         )
     elif (left_s := _seconds_until_refused(leader)) is not None and left_s < FULL_WITHIN_S:
         growth = leader.number("queues_growth_bytes_per_s")

@@ -107,6 +107,13 @@ class Shop:
         self.cluster.elect(successor)
         self.connect()
 
+    def restart(self):
+        self.cluster.settle()
+        for name in self.cluster.names:
+            self.cluster.crash(name)
+        self.cluster.boot().elect()
+        self.connect()
+
     @property
     def margin_used(self):
         return (self.used - LIMIT) / MARGIN

@@ -98,7 +98,7 @@ def test_a_short_queue_is_not_refused_early_and_gets_no_margin(shop, model):
 
 def test_a_long_queue_is_not_refused_early_while_backlogs_are_a_small_part_of_the_data(shop):
     shop.grow_to(int(0.93 * LIMIT))
-    assert shop.fill(Celery()) == OOM
+    assert "the memory is full, and the queue mail takes no new jobs" in shop.fill(Celery())
     assert shop.used > LIMIT
 
 

@@ -5,6 +5,7 @@ import pytest
 from ironkv.admin.client.connection import encode
 from ironkv.admin.diagnosis import node_checks
 from ironkv.admin.diagnosis.node_status import NodeStatus
+from ironkv.modules.queues.node import watch
 from ironkv.storage import disk_space
 from tests.modules.queues.full_shop import (
     JOB,
@@ -61,9 +62,46 @@ def test_a_job_opens_half_of_the_margin_to_every_write_for_any_time(shop, model)
     shop.cluster.advance(MINUTE + 10 * SECOND)
     shop.grow_to(LIMIT + MARGIN // 10)
     assert "takes no new jobs" in shop.add(queue, 10)
-    assert OOM[1:] in shop.add(Celery("short"), 10)
     assert shop.add_sessions() == OOM
     assert 0.45 < shop.margin_used < 0.6
+
+
+@for_each_library
+def test_a_job_may_add_jobs_to_another_queue_until_that_is_long(shop, model):
+    queue, other = Celery("long"), model()
+    shop.send(shop.producer, other.declare())
+    fill_completely(shop, queue)
+    shop.use_margin(0.1)
+    assert OOM[1:] in shop.add(other, 10)
+    assert shop.fetch(queue)
+    assert not shop.add(other, JOB)
+    assert "the queue mail takes no new jobs" in shop.add(other, 10)
+
+
+def test_a_long_queue_takes_no_room_although_its_backlog_is_a_small_part_of_the_data(shop):
+    queue = Celery()
+    shop.fill(queue, 3)
+    shop.add_sessions()
+    assert shop.fetch(queue)
+    shop.grow_to(LIMIT + MARGIN // 10)
+    assert "the queue mail takes no new jobs" in shop.add(queue, 10)
+
+
+def test_the_results_of_prefetched_jobs_do_not_use_up_their_room(shop):
+    queue = Celery()
+    fill_completely(shop, queue)
+    assert all(shop.fetch(queue) for _ in range(16))
+    for number in range(16):
+        assert shop.can_lock()
+        shop.work(queue.finish(number, payload(number, 150_000))[-1:])
+    assert not shop.fetch(queue)
+
+
+def test_the_results_of_another_broker_stay_within_the_margin(shop):
+    fill_completely(shop, RQ())
+    for number in range(40):
+        shop.send(shop.worker, Celery().finish(number, payload(number, JOB))[-1:])
+    assert shop.margin_used < 1.2
 
 
 def test_only_a_fill_below_nine_tenths_closes_the_room(shop):
@@ -273,9 +311,7 @@ def test_a_queue_drains_after_a_restart_with_a_lower_limit(make_shop, model, exc
     shop.fill(queue, 20)
     shop.grow_to(LIMIT + int(excess * MARGIN))
     shop.producer.ask(f"CONFIG SET maxmemory {LIMIT}")
-    shop.cluster.crash("node1")
-    shop.cluster.boot().elect()
-    shop.connect()
+    shop.restart()
     assert shop.add(queue)
     shop.work(queue.declare())
     assert drain(shop, queue, queue.fetch(0)[0][1].decode()) == 0
@@ -302,6 +338,38 @@ def test_the_first_job_of_a_drain_keeps_its_room_through_an_immediate_failover(m
     shop.use_margin(0.1)
     assert shop.fetch(queue)
     shop.fail_over()
+    assert shop.can_lock()
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_running_job_keeps_its_room_through_a_restart_of_all_nodes(make_shop, size):
+    shop = make_shop(size)
+    queue = Celery()
+    fill_completely(shop, queue)
+    shop.use_margin(0.1)
+    assert shop.fetch(queue)
+    shop.restart()
+    shop.cluster.advance(300)
+    assert shop.can_lock()
+
+
+def test_a_restart_opens_no_room_once_the_queue_is_gone(shop, monkeypatch):
+    monkeypatch.setattr(watch, "UNUSED_MS", 0)
+    shop.fill(Celery(), 1)
+    shop.cluster.advance(20 * SECOND)
+    shop.producer.ask("FLUSHALL")
+    shop.cluster.advance(20 * SECOND)
+    shop.add_sessions()
+    shop.restart()
+    assert not shop.can_lock()
+
+
+def test_a_new_leader_judges_its_first_fetch_by_its_whole_log(shop):
+    queue = Celery()
+    shop.fill(queue)
+    shop.use_margin(0.3)
+    shop.restart()
+    assert shop.fetch(queue)
     assert shop.can_lock()
 
 
@@ -433,7 +501,7 @@ def test_the_doctor_says_that_other_data_refuses_the_jobs_of_a_short_queue(shop)
     shop.cluster.advance(20 * SECOND)
     shop.add_sessions()
     text = dict(warnings(shop.leader))["filling queue"]
-    assert text.startswith("all new jobs are refused, because the leader's memory is full")
+    assert text.startswith("the leader's memory is full, so new jobs are refused")
     assert '"session:"' in text
 
 

@@ -2,8 +2,8 @@
 
 The table of libraries says what a request means (`JobClaim`). Only two kinds of request are held back:
 
-    a new job   From the fill 0.9 (`system.fill`) if its queue is long, and otherwise from 1. If the library
-                does not show whether a running job adds it, and workers run, from 0.95 instead of 0.9.
+    a new job   From the fill 0.9 (`system.fill`), if its queue is long. From 0.95 if workers run, and the
+                library does not show whether a running job adds it. A job for a short queue is ordinary data.
     a fetch     Unless there is room for the job's writes (`server.job_room`).
 
 A library's other requests may use the whole margin, with any writes that their transaction or script has.
@@ -78,6 +78,8 @@ class Drain:
         """
         self._active_until_s: dict[tuple[str, int], float] = {}
         """By library and database: the time until which its workers count as running."""
+        self._asking_until_s: dict[str, float] = {}
+        """By library: the time until which its results count as those of jobs from this node."""
         self._backlogs: dict[Place, tuple[int, float]] = {}
         """Bytes of the queues that have got jobs, with the time of each figure, the most recent last."""
         self._backlog_bytes = 0
@@ -97,12 +99,10 @@ class Drain:
         return None
 
     def has_queues(self) -> bool:
-        sampled = self._watch.current
-        return clock.boot_s() < self._has_queues_until_s or (sampled is not None and sampled.has_library)
+        return self._watch.library_marker.is_set or clock.boot_s() < self._has_queues_until_s
 
     def has_running_jobs(self) -> bool:
-        sampled = self._watch.current
-        return sampled is not None and sampled.may_run_jobs
+        return self._watch.may_run_jobs
 
     def knows(self, requests: Requests, index: int) -> bool:
         command, args = requests[-1]
@@ -123,11 +123,12 @@ class Drain:
             is_due = room.scarcity.fill >= (DOUBTFUL_JOBS_END if is_doubtful else NEARLY_FULL)
             if is_due and claim.place is not None and self._is_backlogged(view, claim.place, room.scarcity):
                 return _refusal(claim.place, room)
-            return Ruling.NEW_JOB
+            return Ruling.AS_USUAL
         if claim.role is JobRole.ADDED:
-            if not room.take_added_jobs(sum(sum(map(len, args)) for _, args in requests)):
-                return Ruling.NEW_JOB if claim.place is None else _refusal(claim.place, room)
+            if not room.take_added_jobs(_size_of(requests)):
+                return Ruling.AS_USUAL if claim.place is None else _refusal(claim.place, room)
         elif claim.role is JobRole.FETCH and (may_hold or claim.fetch_flag):
+            self._asking_until_s[kind] = clock.boot_s() + RECENT_S
             if not self._hand_out(claim.place, room):
                 if not claim.fetch_flag:
                     return HeldFetch(claim.nothing)
@@ -135,6 +136,9 @@ class Drain:
                     requests[0][1][claim.fetch_flag] = b"0"
         elif claim.role >= JobRole.FINISH and self.has_queues():  # Celery may keep only its results here
             room.extend()
+        is_finish = claim.role is JobRole.FINISH or claim.fetch_flag
+        if is_finish and room.is_open and clock.boot_s() < self._asking_until_s.get(kind, 0.0):
+            room.add_result(_size_of(requests))
         if self.has_queues() or (sampled := self._watch.current) is None or not sampled.is_complete:
             room.let_workers_start()
         return Ruling.OWN
@@ -213,7 +217,7 @@ class Drain:
     # -- backlogs
 
     def _is_backlogged(self, view: View, place: Place, scarcity: Scarcity) -> bool:
-        """Return whether this queue is long, and all backlogs together are worth refusing jobs for."""
+        """Return whether this queue is long, and the node is full or all backlogs together are large."""
         size = backlog_of(view, place)
         now_s = clock.boot_s()
         backlogs = self._backlogs
@@ -224,11 +228,16 @@ class Drain:
         # Only the samples show a backlog that gets no jobs any more.
         sampled = self._watch.current
         total = max(self._backlog_bytes, 0 if sampled is None else sampled.backlog_bytes)
-        return is_long(size, scarcity.capacity) and has_backlog(total, scarcity.capacity)
+        is_worth_it = scarcity.fill > FULL or has_backlog(total, scarcity.capacity)
+        return is_long(size, scarcity.capacity) and is_worth_it
 
 
 def _rank(claim: JobClaim) -> tuple[JobRole, bool]:
     return claim.role, claim.place is not None
+
+
+def _size_of(requests: Requests) -> int:
+    return sum(sum(map(len, args)) for _, args in requests)
 
 
 def _refusal(place: Place, room: JobRoom) -> OutOfSpace:

@@ -8,6 +8,7 @@ A search that is behind also runs between those steps, outside the budget.
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
+from math import inf
 from typing import Final
 
 import msgspec
@@ -16,6 +17,7 @@ from ironkv.features.blocking.blocking import Blocking
 from ironkv.features.pubsub.subscriber_counts import SubscriberCounts
 from ironkv.features.pubsub.subscriptions import SubscriptionKind
 from ironkv.message_pack import Mismatch, pack_fast, unpacker_of
+from ironkv.modules.queues.node.library_marker import LibraryMarker
 from ironkv.modules.queues.node.waited_keys import WaitedKeys
 from ironkv.modules.queues.state.backlog import backlog_of
 from ironkv.modules.queues.state.libraries import LIBRARIES
@@ -125,7 +127,9 @@ class QueueWatch(Feature):
         self._found: dict[Place, None] = {}
         """Queues that the search has found since the start of the last round."""
         self._has_searched = False
-        self._job_unseen_until_ms = 0.0
+        self.library_marker = LibraryMarker(self.group.persistence)
+        self._job_unseen_until_ms = inf if self.library_marker.is_set else 0.0
+        """Time until which a job may be out that no sample shows. After a start, the first round sets it."""
         self._search = _PacedJob(self._search_steps, SEARCH_MS)
         self._jobs = [_PacedJob(self._round_steps, ROUND_MS), self._search]
         self._credit_ns = float(STEP_NS)
@@ -143,11 +147,18 @@ class QueueWatch(Feature):
             return None
         return self._sampled
 
+    @property
+    def may_run_jobs(self) -> bool:
+        """Whether a worker of a library may be running a job."""
+        sampled = self.current
+        return clock.boot_ms() < self._job_unseen_until_ms or (sampled is not None and sampled.may_run_jobs)
+
     def note_handed_out(self) -> None:
         """Tell the followers that a job is out. A new leader must give it room before any round shows it."""
         self._job_unseen_until_ms = clock.boot_ms() + UNSEEN_JOB_MS
         if not self._sampled.may_run_jobs:
             self._sampled.has_library = self._sampled.may_run_jobs = True
+            self.library_marker.update(has_library=True)
             self._tell_all()
 
     def _work(self) -> None:
@@ -187,6 +198,7 @@ class QueueWatch(Feature):
         self._has_searched = True
 
     def _round_steps(self) -> Iterator[None]:
+        self._job_unseen_until_ms = min(self._job_unseen_until_ms, clock.boot_ms() + UNSEEN_JOB_MS)
         is_complete = self._has_searched or self._sampled.is_complete
         found = self._found
         self._found = {}
@@ -251,8 +263,9 @@ class QueueWatch(Feature):
         self._limit_growth(result)
         if clock.boot_ms() < self._job_unseen_until_ms:
             result.has_library = result.may_run_jobs = True
+        had_library = self.library_marker.is_set
         self._adopt(result)
-        if not (known or result.queues):  # a cluster without queues sends no messages
+        if not (known or result.queues or had_library):  # a cluster without queues sends no messages
             return
         yield
         self._tell_all()
@@ -295,3 +308,5 @@ class QueueWatch(Feature):
     def _adopt(self, sampled: SampledQueues) -> None:
         self._sampled = sampled
         self._received_ms = clock.boot_ms()
+        if sampled.has_library or sampled.is_complete:
+            self.library_marker.update(has_library=sampled.has_library)

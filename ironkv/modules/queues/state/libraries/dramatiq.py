@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from typing import Final
 
-from ironkv.modules.queues.state.claims import OWN, SCRIPT, WORK, JobClaim, JobRole, QueueWrite
+from ironkv.modules.queues.state.claims import FINISH, OWN, SCRIPT, JobClaim, JobRole, QueueWrite
 from ironkv.modules.queues.state.libraries.common import ALIVE_MS, WORKERS_MAX, as_number, json_number
 from ironkv.modules.queues.state.view import EVERY_HOLDER, Place, Sample, View, fingerprint
 
@@ -137,7 +137,7 @@ _is_result: Final = re.compile(rb"[0-9a-f]{32}$|(?:[^:]+:){3,}[0-9a-f-]{36}$").m
 
 def claim(view: View, write: QueueWrite) -> JobClaim | None:
     if write.name == b"LPUSH" and write.previous == [b"DEL", write.key] and _is_result(write.key):
-        return WORK
+        return FINISH
     argv = write.argv
     if write.name == SCRIPT and not (write.keys or argv) and write.args[0].upper() == b"EVALSHA":
         # Each process first measures Lua's stack. It sends that script's text only after NOSCRIPT.
