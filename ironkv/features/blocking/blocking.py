@@ -213,7 +213,7 @@ class Blocking(Feature, Observer):
                 behind_all=True,
             )
             return
-        if admission.is_short and waiter.queued and self._is_held_back(waiter, follows=follows):
+        if admission.is_short and waiter.queued and not follows and self._is_held_back(waiter):
             return
         args = list(waiter.args)
         cost: Cost | ReplyError | None = FREE
@@ -238,16 +238,9 @@ class Blocking(Feature, Observer):
             waiter.item = AwaitingHeadroom(self.server.writes.dry_runs, waiter.client, args)
             group.submit_item(waiter, waiter.item, admission.cost_on_draft, waiter.database)
 
-    def _is_held_back(self, waiter: Waiter, *, follows: bool) -> bool:
-        """Return whether triage puts off or ends an attempt, as it would for a worker that asks now.
-
-        Triage must see the job, so no attempt follows a push that is not applied yet.
-        """
+    def _is_held_back(self, waiter: Waiter) -> bool:
+        """Return whether the waiter is a worker for whose job there is no room. It then finds nothing."""
         admission = self.server.admission
-        if not admission.triage.applies:
-            return False
-        if follows:
-            return True
         verdict = admission.refusal_for_space(waiter.client, [(waiter.command, waiter.args)], waiter.database)
         if isinstance(verdict, HeldFetch):
             waiter.interrupt(NULL_ARRAY)
@@ -616,7 +609,12 @@ class Blocking(Feature, Observer):
         """
         try:
             if filled := _filled_by(commands, index, self.queues):
-                self._follow(commands, filled)
+                triage = self.server.admission.triage
+                # Triage can judge a worker's attempt only once the job is in its queue.
+                if not (
+                    triage.applies and any(triage.concerns([each], index) for each in _fillers(commands))
+                ):
+                    self._follow(commands, filled)
         except Exception as error:
             self.group.scheduler.report(self._retry_blocked, error)
 
@@ -666,6 +664,13 @@ class Blocking(Feature, Observer):
             yield waiter
         queue.may_follow = False
         self._ready[queue] = None
+
+
+def _fillers(commands: Sequence[Args | int]) -> Iterator[tuple[Command, Args]]:
+    """Yield the commands that may fill a key."""
+    for args in commands:
+        if not isinstance(args, int) and (command := command_named(args[0])) and command.fills is not None:
+            yield command, args
 
 
 def _filled_by(commands: Sequence[Args | int], index: int, blocked: Collection[Key]) -> Filled:

@@ -218,6 +218,16 @@ def test_a_blocked_worker_gets_room_before_the_search_has_found_its_queue(shop):
     assert shop.can_lock()
 
 
+def test_in_the_last_tenth_a_client_of_a_plain_list_is_still_served_before_the_next_command(shop):
+    shop.fill(Celery())
+    blocked = shop.leader.client()
+    blocked.raw(encode(words("BLPOP", "plain", 0)))
+    shop.cluster.settle()
+    shop.producer.raw(encode(words("LPUSH", "plain", "a")) + encode(words("LPOP", "plain")))
+    shop.cluster.settle()
+    assert (shop.producer.take(), blocked.take()) == ([1, None], [[b"plain", b"a"]])
+
+
 def test_kept_results_stop_their_own_queue_but_not_a_drain_that_frees_memory(shop):
     keeping, freeing = BullMQ("reports"), Celery("mail")
     shop.fill(keeping, 25)
