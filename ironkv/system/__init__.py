@@ -20,6 +20,7 @@ These modules know nothing about Raft or Redis, and can be read in any order:
 - `child_python`: runs a module in a new Python process, without a fork.
 - `systemd`: notifications for the service manager.
 - `cgroups`: the memory limit of a container or service. `heap` returns free pages to the system.
+- `machine_id`: whether two processes share a machine or a disk.
 - `fill`: one scale for how short a node is of memory or of disk space.
 - `process_info`: the command lines of processes, and which process listens on a port.
 - `log_format`: formats log lines as text or JSON. `log_output` writes them, and never raises.

@@ -10,7 +10,6 @@ import os
 import re
 import resource
 from collections.abc import Iterator
-from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -34,13 +33,6 @@ def fingerprint(secret: bytes) -> str:
     is too short to help an attacker guess the secret.
     """
     return hashlib.blake2b(secret, digest_size=2, person=b"ironkv doctor").hexdigest() if secret else "none"
-
-
-@cache
-def machine_id() -> str:
-    """Return a mark of the running kernel, which the containers of a machine share; empty if unknown."""
-    boot = _read("/proc/sys/kernel/random/boot_id")
-    return hashlib.blake2b(boot.encode(), digest_size=4).hexdigest() if boot else ""
 
 
 Facts = Iterator[tuple[str, object]]

@@ -16,6 +16,8 @@ UNSAVED_SHARE: Final = 0.1
 Each logged byte counts as new data until the next snapshot. During a burst of writes, a disk that is half
 empty could otherwise look nearly full.
 """
+SHARED_MAX: Final = 0.99
+"""Maximum fill for the space that other nodes will take. It refuses new jobs, and nothing else."""
 SNAPSHOT_SHARE: Final = 0.125
 """Fraction by which a snapshot may exceed the plan. The journal leaves that much of its share unused."""
 COPIES: Final = 3
@@ -34,6 +36,16 @@ def fill_of(space: DiskSpace, usage: DiskUsage, *, is_full: bool) -> float:
     if space.quota:
         fill = max(fill, usage.used / space.quota)
     return min(fill, FULL)
+
+
+def fill_if_shared(space: DiskSpace, usage: DiskUsage, nodes: int) -> float:
+    """Return the fill if `nodes` nodes share the disk, and grow alike. It is at most `SHARED_MAX`.
+
+    Each node plans with all free space. But their snapshots take it at the same time, so the plan can go from
+    half full to full within a second, and sessions would be refused as early as new jobs.
+    """
+    free = min(usage.free, usage.reserve + (usage.free - usage.reserve) // nodes)
+    return min(fill_of(space, usage._replace(free=free), is_full=False), SHARED_MAX)
 
 
 def margin_of(usage: DiskUsage) -> int:

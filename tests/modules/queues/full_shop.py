@@ -142,6 +142,13 @@ def free_space(monkeypatch, shop, megabytes, names=None):
     shop.cluster.advance(1_500)
 
 
+def plan_large_snapshots(monkeypatch):
+    """Make each snapshot count 100 MB more."""
+    real = disk_space.DiskUsage.per_snapshot
+    larger = property(lambda usage: real.fget(usage) + (100 << 20))
+    monkeypatch.setattr(disk_space.DiskUsage, "per_snapshot", larger)
+
+
 def small_machine(monkeypatch, shop, size):
     """Let the data grow to `size` bytes until the machine has no free memory for writes."""
 

@@ -9,11 +9,11 @@ from ironkv.admin.client.connection import encode
 from ironkv.admin.diagnosis import node_checks
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.modules.queues.node import drain
+from ironkv.replication.disk import full_disks
 from ironkv.server.job_room import JobRoom
 from ironkv.server.scarcity import Scarcity
 from ironkv.state.commands.table import TABLE
 from ironkv.state.slots import slot_of
-from ironkv.storage import disk_space
 from tests.modules.queues.full_shop import (
     JOB,
     LIMIT,
@@ -23,6 +23,7 @@ from tests.modules.queues.full_shop import (
     for_each_library,
     free_space,
     make_shop,
+    plan_large_snapshots,
     shop,
 )
 from tests.modules.queues.models import (
@@ -406,13 +407,11 @@ def test_a_full_disk_drains_until_half_of_its_reserve_is_left(make_shop, monkeyp
 
 @pytest.mark.parametrize("names", [None, ("node2", "node3")])
 def test_a_nearly_full_disk_refuses_only_jobs(make_shop, monkeypatch, names):
+    monkeypatch.setattr(full_disks, "disk_id", str)  # each node has a disk of its own
     shop = make_shop(3, maxmemory=0)
     queue = Celery()
     shop.fill(queue, 5)
-    real = disk_space.DiskUsage.per_snapshot
-    monkeypatch.setattr(
-        disk_space.DiskUsage, "per_snapshot", property(lambda usage: real.fget(usage) + (100 << 20))
-    )
+    plan_large_snapshots(monkeypatch)
     free_space(monkeypatch, shop, 64 + 265, ["node2"])
     assert not shop.add(queue), "the other two are a majority"
     free_space(monkeypatch, shop, 64 + 265, names)

@@ -6,6 +6,7 @@ from ironkv.admin.client.connection import encode
 from ironkv.admin.diagnosis import node_checks
 from ironkv.admin.diagnosis.node_status import NodeStatus
 from ironkv.modules.queues.node import watch
+from ironkv.replication.disk import full_disks
 from ironkv.storage import disk_space
 from tests.modules.queues.full_shop import (
     JOB,
@@ -16,6 +17,7 @@ from tests.modules.queues.full_shop import (
     for_each_library,
     free_space,
     make_shop,
+    plan_large_snapshots,
     shop,
     small_machine,
 )
@@ -448,16 +450,26 @@ def test_a_disk_drains_although_other_nodes_take_the_space_for_its_next_snapshot
     shop = make_shop(maxmemory=0)
     queue = Celery()
     shop.fill(queue, 20)
-    real = disk_space.DiskUsage.per_snapshot
-    monkeypatch.setattr(
-        disk_space.DiskUsage, "per_snapshot", property(lambda it: real.fget(it) + (100 << 20))
-    )
+    plan_large_snapshots(monkeypatch)
     free_space(monkeypatch, shop, 64 + 240)
     assert not shop.can_lock()
     assert shop.fetch(queue)
     free_space(monkeypatch, shop, 64 + 40)
     assert shop.can_lock()
     assert drain(shop, queue) == 0
+
+
+@pytest.mark.parametrize("is_shared", [True, False])
+def test_nodes_that_share_a_disk_each_count_on_a_third_of_its_free_space(make_shop, monkeypatch, is_shared):
+    if not is_shared:
+        monkeypatch.setattr(full_disks, "disk_id", str)
+    shop = make_shop(3, maxmemory=0)
+    queue = Celery()
+    shop.fill(queue, 5)
+    plan_large_snapshots(monkeypatch)
+    free_space(monkeypatch, shop, 64 + 600)
+    assert ("the disk is nearly full, and the queue mail" in shop.add(queue)) == is_shared
+    assert shop.can_lock()
 
 
 def test_sessions_get_only_the_room_of_a_full_disk(make_shop, monkeypatch):

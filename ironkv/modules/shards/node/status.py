@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from ironkv.errors import CommandError
 from ironkv.features.cluster.peers import Peer, ShardView, node_id, own_view
-from ironkv.features.management.host_info import machine_id
 from ironkv.message_pack import pack_fast
 from ironkv.modules.shards.commands.shards import NOT_SHARDED
 from ironkv.modules.shards.node.messages import Heartbeat, MemberReport, MoveProgress
@@ -21,6 +20,7 @@ from ironkv.server.feature import Feature, reports, serves
 from ironkv.server.server import Fields, Server
 from ironkv.state.commands.table import Args
 from ironkv.state.slot_ranges import bits_of, format_ranges, parse_ranges, slots_in
+from ironkv.system.machine_id import machine_id
 
 
 class ShardStatus(Feature):
