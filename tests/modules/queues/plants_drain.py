@@ -4,6 +4,8 @@ from tests.mutation.plant import Plant
 
 DRAIN = "tests/modules/queues/test_drain.py"
 ROOM = "tests/modules/queues/test_room.py"
+PROPERTIES = "tests/modules/queues/test_room_properties.py"
+STORIES = (f"{PROPERTIES}::test_jobs_have_room_no_queue_stops_and_the_data_is_bounded",)
 
 BLOCKING = "features/blocking/blocking.py"
 JOB_ROOM = "server/job_room.py"
@@ -54,7 +56,7 @@ PLANTS = (
         JOB_ROOM,
         "        self._open()\n        return True",
         "        return True",
-        (f"{ROOM}::test_a_job_opens_half_of_the_margin_to_every_write_for_any_time",),
+        (f"{ROOM}::test_jobs_wait_before_the_room_ends_and_go_on_after_a_pause",),
     ),
     Plant(
         "drain: the room has no ceiling",
@@ -75,14 +77,14 @@ PLANTS = (
         JOB_ROOM,
         "if scarcity.fill < NEARLY_FULL and",
         "if scarcity.fill < FULL and",
-        (f"{ROOM}::test_only_a_fill_below_nine_tenths_closes_the_room",),
+        (f"{PROPERTIES}::test_the_room_closes_below_nine_tenths_unless_keys_are_evicted",),
     ),
     Plant(
         "drain: eviction closes the room",
         JOB_ROOM,
         " and not scarcity.is_evicting:",
         ":",
-        (f"{ROOM}::test_eviction_does_not_close_the_room",),
+        (f"{PROPERTIES}::test_the_room_closes_below_nine_tenths_unless_keys_are_evicted",),
     ),
     Plant(
         "drain: a lock with a TTL makes a full node look like a cache",
@@ -96,42 +98,42 @@ PLANTS = (
         JOB_ROOM,
         "self.ceiling = min(self.ceiling, top)",
         "pass",
-        (f"{ROOM}::test_a_drain_leaves_no_more_than_one_room_behind",),
+        (f"{PROPERTIES}::test_the_room_and_the_end_follow_the_data_up_in_a_try_and_down_in_a_drain",),
     ),
     Plant(
         "drain: the end stays high after a drain",
         JOB_ROOM,
         "self.end = min(self.end, max(top + FOR_PREFETCHED + FOR_LIBRARIES, EXHAUSTED))",
         "pass",
-        (f"{ROOM}::test_a_drain_leaves_no_more_than_one_room_behind",),
+        (f"{PROPERTIES}::test_the_room_and_the_end_follow_the_data_up_in_a_try_and_down_in_a_drain",),
     ),
     Plant(
         "drain: the room of a try ends with the margin",
         JOB_ROOM,
         "self.end = max(self.end, self.ceiling + FOR_PREFETCHED + FOR_LIBRARIES)",
         "pass",
-        (f"{ROOM}::test_a_queue_drains_after_a_restart_with_a_lower_limit",),
+        (f"{PROPERTIES}::test_the_room_and_the_end_follow_the_data_up_in_a_try_and_down_in_a_drain",),
     ),
     Plant(
         "drain: a former leader keeps its room",
         TRIAGE,
         "            self.room.close()\n",
         "            pass\n",
-        (f"{ROOM}::test_a_failover_opens_no_room_while_the_workers_are_down",),
+        (f"{PROPERTIES}::test_a_former_leader_with_a_full_disk_keeps_no_room_for_its_next_term",),
     ),
     Plant(
         "drain: a library's own writes have no end",
         JOB_ROOM,
         "return self._soft_fill < self.end and",
         "return",
-        (f"{DRAIN}::test_results_without_a_queue_open_no_room_and_stay_within_the_margin",),
+        (f"{PROPERTIES}::test_the_room_and_the_end_follow_the_data_up_in_a_try_and_down_in_a_drain",),
     ),
     Plant(
         "drain: results without a queue open the room",
         RULE,
         "claim.role >= JobRole.FINISH and self.has_queues():",
         "claim.role >= JobRole.FINISH:",
-        (f"{DRAIN}::test_results_without_a_queue_open_no_room_and_stay_within_the_margin",),
+        (f"{PROPERTIES}::test_a_result_without_a_queue_opens_no_room",),
     ),
     # -- pauses and tries
     Plant(
@@ -160,7 +162,7 @@ PLANTS = (
         JOB_ROOM,
         "            self._paused_s = clock.boot_s()\n            self._try_ends",
         "            self._try_ends",
-        (f"{ROOM}::test_more_queues_do_not_let_the_data_grow_faster",),
+        (f"{PROPERTIES}::test_a_try_begins_a_pause_for_the_other_queues",),
     ),
     Plant(
         "drain: a try has only one job",
@@ -188,14 +190,14 @@ PLANTS = (
         JOB_ROOM,
         "        self._try_ends.clear()\n",
         "",
-        (f"{ROOM}::test_jobs_wait_before_the_room_ends_and_go_on_after_a_pause",),
+        (f"{PROPERTIES}::test_a_try_does_not_count_in_the_next_drain",),
     ),
     Plant(
         "drain: no worker can start at the end of the margin",
         JOB_ROOM,
         "self.end = fill + FOR_LIBRARIES",
         "pass",
-        (f"{ROOM}::test_a_queue_drains_after_keys_like_those_of_a_library_have_filled_the_margin",),
+        (f"{PROPERTIES}::test_a_worker_can_start_beyond_the_end_of_the_margin",),
     ),
     Plant(
         "drain: the end moves without a pause",
@@ -309,14 +311,14 @@ PLANTS = (
         "modules/queues/state/tracking.py",
         " or has_shrunk)",
         ")",
-        (f"{ROOM}::test_a_job_that_began_below_the_last_tenth_has_room_too",),
+        (f"{PROPERTIES}::test_a_job_that_no_key_shows_has_room_when_the_store_gets_full",),
     ),
     Plant(
         "drain: a live Celery worker is no sign of a running job",
         "modules/queues/state/tracking.py",
         " or sample.may_run_job or",
         " or",
-        (f"{ROOM}::test_a_job_that_began_below_the_last_tenth_has_room_too",),
+        (f"{PROPERTIES}::test_a_job_that_no_key_shows_has_room_when_the_store_gets_full",),
     ),
     Plant(
         "drain: each sign of a running job opens another room",
@@ -395,7 +397,7 @@ PLANTS = (
         METER,
         "else min(self._base, used)",
         "else self._base",
-        (f"{ROOM}::test_sessions_get_only_the_room_of_a_full_disk",),
+        (f"{PROPERTIES}::test_the_room_of_a_full_disk_counts_from_the_smallest_size_of_the_data",),
     ),
     Plant(
         "drain: the space for the next snapshot stops a drain",
@@ -403,5 +405,27 @@ PLANTS = (
         "(usage.free - half) / half",
         "(usage.spare + half) / half",
         (f"{ROOM}::test_a_disk_drains_although_other_nodes_take_the_space_for_its_next_snapshot",),
+    ),
+    # -- one for each property of the random stories
+    Plant(
+        "drain: in a story, a job is handed out while writes are refused",
+        JOB_ROOM,
+        "        self._open()\n        return True",
+        "        return True",
+        STORIES,
+    ),
+    Plant(
+        "drain: in a story, a queue stops for good",
+        JOB_ROOM,
+        "return max(self._paused_s + pause_s(fill) + pause_s(try_end) - clock.boot_s(), 0.0)",
+        "return inf",
+        STORIES,
+    ),
+    Plant(
+        "drain: in a story, the data passes its bound",
+        JOB_ROOM,
+        "FIRST_PAUSE_S * 2 ** min(",
+        "FIRST_PAUSE_S * 1 ** min(",
+        STORIES,
     ),
 )

@@ -39,7 +39,7 @@ from tests.modules.queues.models import Celery, words
 from tests.serial import replay
 from tests.serial.grammar import Args
 from tests.serial.jobs import JobOperations, is_out_of_memory
-from tests.serial.operations import Kind, Operation, Outcome, Session
+from tests.serial.operations import Operation, Outcome, Session
 from tests.sim.checks import must
 from tests.sim.whole import troubles
 from tests.sim.whole.callers import Caller, Request
