@@ -275,14 +275,31 @@ class Story(Shop):
             self._begin_bound()
             return
         if plan.limit is not Limit.MAXMEMORY:
-            self.capacity = max(LIMIT, self.used)
+            # A disk is full earlier, because it also plans for the journal and the next snapshot.
+            self.capacity = LIMIT + MARGIN * (plan.limit is Limit.DISK)
             self.wait(1)
         assert self.add_new_jobs(0, 1_000), "new jobs are never refused"
 
     # -- the checks
 
+    def _exchange(self, client, commands, *, watches=False):
+        """Do the same as `Shop.send`, but also wait for a write that a nearly full disk delays."""
+        if not commands:
+            return None
+        if len(commands) > 1:
+            commands = [*[words("WATCH", "key")] * watches, [b"MULTI"], *commands, [b"EXEC"]]
+        client.raw(b"".join(map(encode, commands)))
+        self.cluster.settle()
+        replies = client.take()
+        until_ms = self.cluster.now + 3_000
+        while len(replies) < len(commands):
+            assert self.cluster.now < until_ms, "a request gets no reply"
+            self.cluster.advance(110)
+            replies += client.take()
+        return replies[-1]
+
     def send(self, client, commands, *, watches=False):
-        reply = super().send(client, commands, watches=watches)
+        reply = self._exchange(client, commands, watches=watches)
         self._check_blocked_worker()
         self._check_bounds()
         if self.plan.limit is Limit.DISK:  # a disk is measured at intervals, and writes take time
@@ -298,8 +315,8 @@ class Story(Shop):
 
     def _begin(self, queue, reply, asked):
         assert not error_of(reply)
-        lock = self.worker.ask(f"SET lock:{next(self.numbers)} 1 NX")
-        assert lock == [b"OK"], "a job is handed out while ordinary writes are refused"
+        lock = self._exchange(self.worker, [words("SET", f"lock:{next(self.numbers)}", 1, "NX")])
+        assert lock == b"OK", "a job is handed out while ordinary writes are refused"
         job = Job(queue, queue.job_in(reply, asked))
         self.out.append(job)
         self.work(queue.reserve(job.id))
@@ -344,7 +361,7 @@ class Story(Shop):
             return False
         self.has_workers = True
         asked = self._free_jobs(queue)[0] if isinstance(queue, Arq) else next(self.numbers)
-        reply = Shop.send(self, self.worker, queue.fetch(asked), watches=queue.watches)
+        reply = self._exchange(self.worker, queue.fetch(asked), watches=queue.watches)
         if reply == queue.nothing:
             self.reached["a fetch is held back"] += 1
             return False
@@ -466,6 +483,7 @@ class Story(Shop):
             for name in cluster.names:
                 cluster.crash(name)
             cluster.boot().elect()
+            self.has_workers = True  # docs/limits.md: any queue now counts as running a job
         elif way == "crash":
             cluster.crash(old)
             cluster.elect(successor)

@@ -10,7 +10,8 @@ Each reply is compared with the sizes that the leaders had while the request was
 the limit, and 2 at the end of the margin:
 
     request                    is refused only from the fill     is accepted only up to the fill
-    a new job                  0.9                               0.9 for a long queue, otherwise 1
+    a new job                  0.9                               0.9 if its queue has a tenth of the limit,
+                                                                 1 with a hundredth, otherwise as a session
     a session                  1                                 1, until the workers start
     a job's lock or cache      1.5, and only if outpaced
     a job that a job adds      1.85, and only if outpaced
@@ -364,14 +365,21 @@ class Backlog:
     def _judge_write(self, client: _Client, seen: str) -> None:
         kind = client.kind
         if kind == NEW_JOB or (kind == SESSION and not self._has_workers):
-            is_early = kind == NEW_JOB and client.shortest >= 0.1 * self._limit + SLACK
             must(
-                client.lowest <= self._size_at(0.9 if is_early else 1) + SLACK, f"{kind} are accepted {seen}"
+                client.lowest <= self._size_at(self._accepted_up_to(client)) + SLACK,
+                f"{kind} are accepted {seen}",
             )
             self._jobs_left -= kind == NEW_JOB
         elif kind != OTHER:
             self._counts[f"{kind} in the margin"] += client.lowest > self._limit
             self._counts["writes in a portion"] += kind != WORK and client.lowest >= self._room_ended_at
+
+    def _accepted_up_to(self, client: _Client) -> float:
+        """Return the fill of the table above for a new job or a session."""
+        queued_share = (client.shortest - SLACK) / self._limit if client.kind == NEW_JOB else 0
+        if queued_share >= 0.1:
+            return 0.9
+        return 1 if queued_share >= 0.01 or not self._has_workers else inf
 
     def _note_job(self, worker: _Client, number: int) -> None:
         worker.jobs.append(number)
