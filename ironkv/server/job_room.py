@@ -48,7 +48,7 @@ HARD_FETCHES_END: Final = 1.75
 HARD_ROOM_END: Final = 1.95
 """Hard fills at which a job may add only a few jobs, no try begins, and the room ends."""
 FEW_JOBS: Final = 0.02
-"""Fill that the jobs which are added between two fetches may take above `HARD_FAN_OUT_END`."""
+"""Fill up to which the jobs that are added between two fetches count as a library's own writes."""
 
 
 def pause_s(fill: float) -> float:
@@ -115,18 +115,19 @@ class JobRoom:
     def take_added_jobs(self, size: int) -> bool:
         """Return whether a running job may add jobs of `size` bytes, and count them if so.
 
-        Such a write is known to be a job's, so it outlasts the sessions. But a job that adds jobs without end
-        must leave a portion to the other jobs, and must not take a hard limit to where no job can begin.
+        The next step of a chain outlasts the sessions. But a job that adds jobs without end must leave a
+        portion to the other jobs, and must not take a hard limit to where no job can begin.
         """
         self.extend()
         scarcity = self.scarcity
         if scarcity.fill < FULL:
             return True
         margin = max(scarcity.margin, 1)
-        if self._soft_fill + size / margin >= self.end - FOR_LIBRARIES - FOR_PREFETCHED / 3:
-            return False
-        is_few = self._added_bytes + size < FEW_JOBS * margin and scarcity.hard_fill < HARD_ROOM_END
-        if scarcity.hard_fill + size / margin >= HARD_FAN_OUT_END and not is_few:
+        is_fan_out = self._added_bytes + size >= FEW_JOBS * margin
+        if is_fan_out and (
+            self._soft_fill + size / margin >= self.end - FOR_LIBRARIES - FOR_PREFETCHED / 3
+            or scarcity.hard_fill + size / margin >= HARD_FAN_OUT_END
+        ):
             return False
         self._added_bytes += size
         return True

@@ -8,7 +8,7 @@ The core does not know what a job is. It asks the `JobRule`, which the module `q
 while the node is short (`Admission.is_short`). Without a rule, the room stays closed.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from enum import Enum, auto
 from functools import partial
 from typing import Final, NamedTuple, Protocol
@@ -75,6 +75,8 @@ class Triage:
         self.room = JobRoom()
         self._refusal: NotAvailable | None = None
         """The error for commands that add data if the room were closed."""
+        self.ordinary_bytes = 0
+        """Total size of the requests that have passed only because the room was open."""
 
     def note(self, scarcity: Scarcity, refusal: NotAvailable | None) -> None:
         """Note a measurement, and the error that `maxmemory` or the disk has for commands that add data."""
@@ -120,7 +122,14 @@ class Triage:
         if ruling is Ruling.OWN and self.room.takes_own_writes:
             return None
         error = self.space_error
+        if error is None:
+            self.count_ordinary(args for command, args in requests if command.adds_data)
         return error if any(command.is_refused_for(error) for command, _ in requests) else None
+
+    def count_ordinary(self, requests: Iterable[Args]) -> None:
+        """Note requests that add data, are not a job library's, and pass."""
+        if self._refusal is not None:
+            self.ordinary_bytes += sum(sum(map(len, args)) for args in requests)
 
     def spares(self, sender: object, requests: Requests, index: int) -> bool:
         """Return whether a request on a draft may add data in spite of `space_error`."""

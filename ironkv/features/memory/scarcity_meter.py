@@ -24,14 +24,14 @@ class _Growth:
 
     def __init__(self) -> None:
         self._base: int | None = None
-        """Smallest size of the data since the limit was reached; None while it is not."""
+        """Smallest size since the limit was reached; None while it is not."""
 
     def fill(self, used: int, margin: int, hard_fill: float, *, is_full: bool) -> float:
         if not is_full:
             self._base = None
             return hard_fill
         self._base = used if self._base is None else min(self._base, used)
-        return FULL + (used - self._base) / max(margin, 1)
+        return FULL + (used - self._base) / margin
 
 
 class ScarcityMeter:
@@ -51,6 +51,9 @@ class ScarcityMeter:
         """
         self._machine_growth = _Growth()
         self._disk_growth = _Growth()
+        self._journal_growth = _Growth()
+        self._disk_margin = 1
+        """The largest margin since the disk has become full. It would otherwise shrink with each snapshot."""
 
     @property
     def _leads(self) -> bool:
@@ -61,12 +64,16 @@ class ScarcityMeter:
         is_needed = self._leads and not self._eviction.has_policy
         self._machine_free = self._free.steady() if is_needed else UNLIMITED
 
-    def measure(self, *, is_over_limit: bool) -> Scarcity:
-        """Measure. `is_over_limit` says that there is more data than the leader may have or evict."""
+    def measure(self, ordinary_bytes: int, *, is_over_limit: bool) -> Scarcity:
+        """Measure all limits.
+
+        `ordinary_bytes` is that of `Triage`. `is_over_limit` says that there is more data than the leader may
+        have or evict.
+        """
         used = self._group.keyspace.size_bytes()
         memory = self._of_maxmemory(used, is_over_limit=is_over_limit)
         machine = self._of_machine(used)
-        disk = self._of_disk(used)
+        disk = self._of_disk(used, ordinary_bytes)
         return max(memory, machine, disk, key=lambda each: each.fill)._replace(
             soft_fill=max(memory.soft_fill, machine.soft_fill, disk.soft_fill),
             hard_fill=max(machine.hard_fill, disk.hard_fill),
@@ -103,16 +110,16 @@ class ScarcityMeter:
         soft_fill = self._machine_growth.fill(used, margin, hard_fill, is_full=spare <= 0)
         return Scarcity(soft_fill, hard_fill, SpaceLimit.MACHINE, used, margin)
 
-    def _of_disk(self, used: int) -> Scarcity:
-        disks = self._group.full_disks
+    def _of_disk(self, used: int, ordinary_bytes: int) -> Scarcity:
         disk = self._group.persistence.disk
-        hard_fill = disks.fill
+        hard_fill = self._group.full_disks.fill
         is_full = self._leads and hard_fill >= FULL
-        soft_fill = self._disk_growth.fill(used, disk.margin, hard_fill, is_full=is_full)
-        return Scarcity(
-            soft_fill,
-            hard_fill,
-            SpaceLimit.QUOTA if disk.is_near_quota else SpaceLimit.DISK,
-            used,
-            disk.margin,
+        margin = self._disk_margin = max(disk.margin, self._disk_margin if is_full else 1)
+        # While no snapshot fits, nothing trims the journal, so even overwriting a value takes space.
+        is_untrimmed = is_full and disk.has_refused_snapshot
+        soft_fill = max(
+            self._disk_growth.fill(used, margin, hard_fill, is_full=is_full),
+            self._journal_growth.fill(ordinary_bytes, margin, 0.0, is_full=is_untrimmed),
         )
+        limit = SpaceLimit.QUOTA if disk.is_quota_scarcer else SpaceLimit.DISK
+        return Scarcity(soft_fill, hard_fill, limit, used, margin)

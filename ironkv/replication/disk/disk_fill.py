@@ -16,8 +16,8 @@ UNSAVED_SHARE: Final = 0.1
 Each logged byte counts as new data until the next snapshot. During a burst of writes, a disk that is half
 empty could otherwise look nearly full.
 """
-SHARED_MAX: Final = 0.99
-"""Maximum fill for the space that other nodes will take. It refuses new jobs, and nothing else."""
+FORESEEN_MAX: Final = 0.99
+"""Maximum fill for space that does not count yet toward the refusal of all data. It only refuses new jobs."""
 SNAPSHOT_SHARE: Final = 0.125
 """Fraction by which a snapshot may exceed the plan. The journal leaves that much of its share unused."""
 COPIES: Final = 3
@@ -31,23 +31,35 @@ def fill_of(space: DiskSpace, usage: DiskUsage, *, is_full: bool) -> float:
             return EXHAUSTED
         half = max(usage.for_deletes / 2, FULL_BYTES)
         return max(EXHAUSTED - (usage.free - half) / half, FULL)
+    return min(max(fill_of_plan(usage), min(fill_of_quota(space.quota, usage), FORESEEN_MAX)), FULL)
+
+
+def fill_of_plan(usage: DiskUsage) -> float:
+    """Return the fraction of the node's space that the journal and two snapshots need."""
     size = max(usage.space, 1)
-    fill = min(1 - usage.spare / size, 1 - usage.spare_at_best / size + UNSAVED_SHARE)
-    if space.quota:
-        fill = max(fill, usage.used / space.quota)
-    return min(fill, FULL)
+    return min(1 - usage.spare / size, 1 - usage.spare_at_best / size + UNSAVED_SHARE)
 
 
-def fill_if_shared(space: DiskSpace, usage: DiskUsage, nodes: int) -> float:
-    """Return the fill if `nodes` nodes share the disk, and grow alike. It is at most `SHARED_MAX`.
+def fill_of_quota(quota: int, usage: DiskUsage) -> float:
+    """Return the fraction of the quota that is used at the end of the next snapshot; 0 without a quota."""
+    if not quota:
+        return 0.0
+    saved = max(usage.journal_used, usage.journal_room // 2) + max(usage.snapshots_used, 2 * usage.saved)
+    return saved / quota + min(usage.unsaved / quota, UNSAVED_SHARE)
+
+
+def fill_if_shared(usage: DiskUsage, nodes: int) -> float:
+    """Return the fill if `nodes` nodes share the disk, and grow alike. It is at most `FORESEEN_MAX`.
 
     Each node plans with all free space. But their snapshots take it at the same time, so the plan can go from
     half full to full within a second, and sessions would be refused as early as new jobs.
     """
     free = min(usage.free, usage.reserve + (usage.free - usage.reserve) // nodes)
-    return min(fill_of(space, usage._replace(free=free), is_full=False), SHARED_MAX)
+    return min(fill_of_plan(usage._replace(free=free)), FORESEEN_MAX)
 
 
 def margin_of(usage: DiskUsage) -> int:
     """Return the bytes by which the data may grow on a disk that is full."""
-    return max(int(usage.saved * SNAPSHOT_SHARE), usage.reserve // 2 // COPIES, FULL_BYTES)
+    half = usage.reserve // 2
+    possible = min(int(usage.saved * SNAPSHOT_SHARE), (usage.free - half) // COPIES)
+    return max(possible, half // COPIES, FULL_BYTES)

@@ -17,12 +17,12 @@ from collections.abc import Callable
 from typing import Final
 
 from ironkv.errors import OutOfSpace
-from ironkv.replication.disk.disk_fill import fill_of, margin_of
+from ironkv.replication.disk.disk_fill import fill_of, fill_of_plan, fill_of_quota, margin_of
 from ironkv.storage.disk_space import GROWTH_MIN, LARGE, DiskSpace, DiskUsage
 from ironkv.storage.journal import Journal
 from ironkv.storage.snapshots.policy import SnapshotPolicy
 from ironkv.storage.snapshots.store import SnapshotStore
-from ironkv.system.fill import EXHAUSTED, NEARLY_FULL
+from ironkv.system.fill import EXHAUSTED
 
 log = logging.getLogger(__name__)
 
@@ -85,7 +85,12 @@ class DiskMonitor:
     @property
     def wants_snapshot(self) -> bool:
         """Whether the disk is short of space, or was so for the last snapshot."""
-        return self.lacking is not None or self._snapshots.space.refused_bytes > 0
+        return self.lacking is not None or self.has_refused_snapshot
+
+    @property
+    def has_refused_snapshot(self) -> bool:
+        """Whether the last snapshot has failed for lack of space."""
+        return self._snapshots.space.refused_bytes > 0
 
     @property
     def margin(self) -> int:
@@ -93,8 +98,9 @@ class DiskMonitor:
         return margin_of(self.usage)
 
     @property
-    def is_near_quota(self) -> bool:
-        return 0 < NEARLY_FULL * self.space.quota <= self.usage.used
+    def is_quota_scarcer(self) -> bool:
+        """Whether the quota is nearer than the end of the disk."""
+        return fill_of_quota(self.space.quota, self.usage) > fill_of_plan(self.usage)
 
     @property
     def snapshots_max(self) -> int:

@@ -121,8 +121,14 @@ def test_a_list_without_a_library_sees_the_limit_of_redis(shop):
             break
         shop.cluster.advance(100)
     assert (error, shop.used > LIMIT) == (OOM, True)
-    others = "LMOVE queue:mail taken LEFT LEFT", "SADD queues mail", "HSET rq:job:1 a b", "ZADD retry 1 a"
-    assert shop.producer.ask(*others) == [OOM] * 4
+    others = (
+        "LMOVE queue:mail taken LEFT LEFT",
+        "SADD queues mail",
+        "HSET rq:job:1 a b",
+        "ZADD retry 1 a",
+        "SET dramatiq:a 1",
+    )
+    assert shop.producer.ask(*others) == [OOM] * 5
     assert shop.producer.ask("MULTI", "LPUSH list a", "DISCARD")[1] == OOM
     of_a_chat = (
         "RPUSH chat:1:unacked a",

@@ -99,6 +99,16 @@ def test_the_results_of_prefetched_jobs_do_not_use_up_their_room(shop):
     assert not shop.fetch(queue)
 
 
+def test_a_job_that_reports_its_progress_makes_no_further_room(shop):
+    queue = Celery()
+    fill_completely(shop, queue)
+    assert shop.fetch(queue)
+    for number in range(40):
+        shop.send(shop.worker, queue.finish(0, payload(number, JOB))[-1:])
+        shop.add_sessions()
+    assert shop.margin_used < 1
+
+
 def test_the_results_of_another_broker_stay_within_the_margin(shop):
     fill_completely(shop, RQ())
     for number in range(40):
@@ -289,7 +299,10 @@ def test_the_next_step_of_a_chain_passes_although_sessions_have_taken_the_room(s
     queue = Celery()
     fill_completely(shop, queue)
     use_up_the_room(shop, queue)
-    assert not shop.add(queue, 1_000, parent_id="1")
+    for number in range(8):
+        assert not shop.add(queue, 1_000, parent_id="1")
+        shop.work(queue.finish(number))
+        shop.add_sessions()
 
 
 def test_a_bulk_of_added_jobs_cannot_use_up_the_margin(shop):
@@ -484,11 +497,29 @@ def test_sessions_get_only_the_room_of_a_full_disk(make_shop, monkeypatch):
     assert not shop.fetch(queue)
 
 
+def test_sessions_that_are_only_overwritten_get_one_room_while_no_snapshot_fits(make_shop, monkeypatch):
+    monkeypatch.setattr(disk_space.DiskSpace, "reserve", 6 * MARGIN)
+    monkeypatch.setattr(disk_space.DiskSpace, "for_snapshot", lambda *args: False)
+    shop = make_shop(maxmemory=0)
+    queue = Celery()
+    shop.fill(queue, 20)
+    free_space(monkeypatch, shop, 5.5)
+    shop.cluster.advance(10 * SECOND)
+    assert shop.fetch(queue)
+    replies = [shop.producer.call(*words("SET", "session", payload(number, 10_000))) for number in range(100)]
+    assert 45 < replies.count(b"OK") < 60
+    assert drain(shop, queue) < 20, "the drain's own entries take no room"
+
+
 def test_a_quota_refuses_in_the_same_order(make_shop):
     shop = make_shop(maxmemory=0)
-    shop.leader.group.persistence.disk.space._quota = 2 * LIMIT
+    shop.leader.group.persistence.disk.space._quota = 8 * LIMIT
     queue = Celery()
-    assert shop.fill(queue, 200).endswith("Start workers, or raise disk.quota")
+    while not (error := shop.add(queue, 300_000)):
+        shop.cluster.advance(300)
+    assert error.endswith("Start workers, or raise disk.quota")
+    usage = shop.leader.group.persistence.disk.usage
+    assert usage.used + usage.saved < 8 * LIMIT, "the next snapshot would refuse the sessions"
     assert "disk.quota" in shop.add_sessions()
     assert drain(shop, queue) == 0
 

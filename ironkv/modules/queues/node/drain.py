@@ -136,9 +136,11 @@ class Drain:
                     requests[0][1][claim.fetch_flag] = b"0"
         elif claim.role >= JobRole.FINISH and self.has_queues():  # Celery may keep only its results here
             room.extend()
-        is_finish = claim.role is JobRole.FINISH or claim.fetch_flag
-        if is_finish and room.is_open and clock.boot_s() < self._asking_until_s.get(kind, 0.0):
-            room.add_result(_size_of(requests))
+            if clock.boot_s() < self._asking_until_s.get(kind, 0.0):
+                # A job's reports of its progress overwrite one key, and add nothing.
+                room.add_result(
+                    _size_of([each for each in requests if not any(map(view.has, keys_of(*each)))])
+                )
         if self.has_queues() or (sampled := self._watch.current) is None or not sampled.is_complete:
             room.let_workers_start()
         return Ruling.OWN

@@ -145,7 +145,7 @@ def claim(view: View, write: QueueWrite) -> JobClaim | None:
         return OWN if text is None or b"find_max_unpack_size" in text else None
     is_dispatch = write.name == SCRIPT and len(argv) >= 8 and argv[0].isalpha() and argv[1].isdigit()
     if not (is_dispatch and write.keys):
-        return OWN if write.key.startswith(b"dramatiq:") else None
+        return OWN if write.key.startswith(b"dramatiq:") and view.has(b"dramatiq:__heartbeats__") else None
     command, _, queue, process, *_ = argv
     place = Place("Dramatiq", view.database.index, queue.removesuffix(b".DQ"), write.key + b":")
     is_delayed = queue != place.name  # such a job does not run when it is fetched or acknowledged
