@@ -231,8 +231,8 @@ PLANTS = (
     Plant(
         "drain: added jobs take the portions of the other jobs",
         JOB_ROOM,
-        ">= self.end - FOR_LIBRARIES - FOR_PREFETCHED / 3:",
-        ">= self.end:",
+        ">= self.end - FOR_LIBRARIES - FOR_PREFETCHED / 3",
+        ">= self.end",
         (f"{ROOM}::test_a_job_that_adds_jobs_without_end_leaves_room_for_the_other_jobs",),
     ),
     Plant(
@@ -245,8 +245,8 @@ PLANTS = (
     Plant(
         "drain: added jobs stop together with the sessions",
         JOB_ROOM,
-        ">= self.end - FOR_LIBRARIES - FOR_PREFETCHED / 3:",
-        ">= self.ceiling - ROOM:",
+        "if is_fan_out and (",
+        "if not self._soft_fill < self.ceiling - ROOM or (",
         (f"{ROOM}::test_the_next_step_of_a_chain_passes_although_sessions_have_taken_the_room",),
     ),
     Plant(
@@ -259,15 +259,15 @@ PLANTS = (
     Plant(
         "drain: added jobs take the machine to where no job begins",
         JOB_ROOM,
-        ">= HARD_FAN_OUT_END and not is_few:",
-        ">= inf:",
+        ">= HARD_FAN_OUT_END",
+        ">= inf",
         (f"{ROOM}::test_added_jobs_leave_a_machine_enough_memory_for_the_drain",),
     ),
     Plant(
         "drain: a short machine refuses the next step of a chain",
         JOB_ROOM,
-        ">= HARD_FAN_OUT_END and not is_few:",
-        ">= HARD_FAN_OUT_END:",
+        "if is_fan_out and (",
+        "if (",
         (f"{ROOM}::test_added_jobs_leave_a_machine_enough_memory_for_the_drain",),
     ),
     Plant(
@@ -287,15 +287,15 @@ PLANTS = (
     Plant(
         "drain: results use up the room",
         RULE,
-        "room.add_result(_size_of(requests))",
-        "pass",
+        "if clock.boot_s() < self._asking_until_s.get(kind, 0.0):",
+        "if False:",
         (f"{ROOM}::test_the_results_of_prefetched_jobs_do_not_use_up_their_room",),
     ),
     Plant(
         "drain: the results of another broker move the room",
         RULE,
-        " and clock.boot_s() < self._asking_until_s.get(kind, 0.0):",
-        ":",
+        "if clock.boot_s() < self._asking_until_s.get(kind, 0.0):",
+        "if True:",
         (f"{ROOM}::test_the_results_of_another_broker_stay_within_the_margin",),
     ),
     # -- jobs that this leader has not handed out while it was short
@@ -423,7 +423,7 @@ PLANTS = (
     Plant(
         "drain: the data's growth on a full disk is not counted",
         METER,
-        "self._disk_growth.fill(used, disk.margin, hard_fill, is_full=is_full)",
+        "self._disk_growth.fill(used, margin, hard_fill, is_full=is_full)",
         "hard_fill",
         (f"{ROOM}::test_sessions_get_only_the_room_of_a_full_disk",),
     ),
