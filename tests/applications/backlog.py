@@ -150,7 +150,7 @@ FAULTS: Final = {
         "three nodes fill one disk", Limits(shared_disk_mb=288), 200_000, ("Celery", "Sidekiq")
     ),
     "backlog-quota": Filling(
-        "the backlog fills the quota", Limits(quota_mb=64), 200_000, ("Celery", "BullMQ")
+        "the backlog fills the quota", Limits(quota_mb=32), 200_000, ("Celery", "BullMQ")
     ),
     "backlog-failover": Filling(
         "the leader is killed in the drain", _MEMORY, 30_000, ("Celery", "Dramatiq"), _fail_over, _SLOW
@@ -159,7 +159,7 @@ FAULTS: Final = {
         "a restart lowers the limit", Limits(maxmemory_mb=256), 200_000, ("Sidekiq",), _lower_the_limit
     ),
     "backlog-fan-out": Filling(
-        "a job adds more jobs than fit", _MEMORY, 30_000, ("Dramatiq",), _fan_out, _SLOW
+        "a job adds more jobs than fit", _MEMORY, 100_000, ("Dramatiq",), _fan_out, _SLOW
     ),
     "backlog-lookalikes": Filling(
         "cache keys look like the library's", _MEMORY, 30_000, ("Sidekiq",), _cache_lookalikes

@@ -197,6 +197,7 @@ class BacklogTrial(contextlib.ExitStack):
         self.write(2 * self.job_bytes, "page")
         _repeat_until_refused(self.send)
         self._has_sessions = self.write(SESSION_BYTES)
+        self.say(f"jobs are refused, and a session is {'stored' if self._has_sessions else 'refused too'}")
         self.fill_with("session:{}", self.job_bytes)
         with contextlib.suppress(ErrorReply), self.connect() as client:
             client.call("DEL", "page")

@@ -19,7 +19,7 @@ broker = RedisBroker(client=client, namespace=namespace)
 options = {"min_backoff": 1000} if ledger.FAILS_ONCE or ledger.JOBS_WRITE else {}
 if ledger.JOBS_WRITE:
     broker.add_middleware(Results(backend=RedisBackend(url=ledger.URL, use_namespace_prefix_keys=True)))
-    options["store_results"] = True
+    options |= {"store_results": True, "result_ttl": 1000 * ledger.RESULT_S}
 if ledger.HAS_ONE_MORE_KEY:
     import one_more_key
 

@@ -19,6 +19,8 @@ FAILS_ONCE = "FAILS_ONCE" in os.environ
 """Whether each tenth job fails at its first run. The programs then retry a job after about a second."""
 JOBS_WRITE = "JOBS_WRITE" in os.environ
 """Whether each job takes a lock, writes a cache entry, and returns a result for its library to store."""
+RESULT_S = 3_600
+"""Seconds for which results are kept with `JOBS_WRITE`. A slow drain outlasts some libraries' default."""
 LONG_JOBS = int(os.environ.get("LONG_JOBS", "0"))
 """Number of jobs, from the first on, that run until the file `DONE.release` exists. Needs `JOBS_WRITE`."""
 HAS_ONE_MORE_KEY = "ONE_MORE_KEY" in os.environ
