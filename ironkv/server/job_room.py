@@ -24,7 +24,7 @@ from collections.abc import Hashable
 from math import inf
 from typing import Final
 
-from ironkv.server.scarcity import Scarcity
+from ironkv.server.scarcity import RecentPeak, Scarcity
 from ironkv.system import clock
 from ironkv.system.fill import EXHAUSTED, FULL, NEARLY_FULL
 
@@ -57,7 +57,7 @@ def pause_s(fill: float) -> float:
 
 
 class JobRoom:
-    """The room of one leader. A new leader begins with a closed room."""
+    """The room of one leader."""
 
     def __init__(self) -> None:
         self.scarcity = Scarcity()
@@ -71,6 +71,7 @@ class JobRoom:
         self._paused_s = -inf
         """Time of the last try, or of the last job that needed none."""
         self._end_raised_s = -inf
+        self._peak = RecentPeak()
         self._added_bytes = 0
         """Size of the jobs that running jobs have added since the last job was handed out."""
 
@@ -84,7 +85,7 @@ class JobRoom:
 
     def _trim(self) -> None:
         # The memory that a drain frees must not become more room, or sessions could take it back.
-        top = self._soft_fill + ROOM
+        top = self._peak.update(self._soft_fill) + ROOM
         self.ceiling = min(self.ceiling, top)
         self.end = min(self.end, max(top + FOR_PREFETCHED + FOR_LIBRARIES, EXHAUSTED))
 
@@ -164,6 +165,12 @@ class JobRoom:
         if not self.is_open:
             self._open()
 
+    def inherit(self, ceiling: float) -> None:
+        """Keep the room of the last leader open. Nothing may show the job for which it was opened."""
+        if not self.is_open:
+            self._raise_to(ceiling)
+            self._trim()
+
     def extend(self) -> None:
         """Open a portion for the job that a worker has prefetched, and begins next."""
         self.note_running_job()
@@ -189,5 +196,8 @@ class JobRoom:
             self.end = fill + FOR_LIBRARIES
 
     def _open(self) -> None:
-        self.ceiling = self._soft_fill + ROOM
+        self._raise_to(self._soft_fill + ROOM)
+
+    def _raise_to(self, ceiling: float) -> None:
+        self.ceiling = max(self.ceiling, ceiling)
         self.end = max(self.end, self.ceiling + FOR_PREFETCHED + FOR_LIBRARIES)

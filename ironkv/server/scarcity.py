@@ -12,9 +12,12 @@ The soft fill changes only with the data, and can exceed 2. The hard fill also j
 other programs, and no write that adds data can succeed at 2.
 """
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
+from ironkv.system import clock
 from ironkv.system.fill import SpaceLimit
+
+PEAK_S: Final = 5.0
 
 
 class Scarcity(NamedTuple):
@@ -34,3 +37,23 @@ class Scarcity(NamedTuple):
     @property
     def fill(self) -> float:
         return max(self.soft_fill, self.hard_fill)
+
+
+class RecentPeak:
+    """The highest value of the last `PEAK_S` to twice that time.
+
+    Celery pops a job, and stores it again a moment later. The memory in between is not free.
+    """
+
+    def __init__(self) -> None:
+        self._earlier = self._latest = 0.0
+        self._ends_s = 0.0
+
+    def update(self, value: float) -> float:
+        """Note a value, and return the peak."""
+        if (now_s := clock.boot_s()) >= self._ends_s:
+            self._earlier = self._latest if now_s < self._ends_s + PEAK_S else 0.0
+            self._latest = 0.0
+            self._ends_s = now_s + PEAK_S
+        self._latest = max(self._latest, value)
+        return max(self._earlier, self._latest)

@@ -54,6 +54,9 @@ class JobRule(Protocol):
     def has_running_jobs(self) -> bool:
         """Return whether the last look at the queues has found a worker that may be running a job."""
 
+    def last_ceiling(self) -> float:
+        """Return `JobRoom.ceiling` at the last look at the queues, which may have been another leader's."""
+
     def knows(self, requests: Requests, index: int) -> bool:
         """Return whether the last command may be of a job library. It has the others in front of it."""
 
@@ -87,6 +90,7 @@ class Triage:
         elif self.has_queues:
             if self.rule.current.has_running_jobs():
                 self.room.note_running_job()
+            self.room.inherit(self.rule.current.last_ceiling())
             # Without a queue, the machine needs no margin, and takes writes for as long as they fit.
             if refusal is None and scarcity.limit is SpaceLimit.MACHINE and scarcity.fill > FULL:
                 self._refusal = MACHINE_IS_FULL

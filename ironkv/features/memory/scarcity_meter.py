@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Final
 
 from ironkv.features.memory.headroom import UNNOTICED_MIN, margin_of
 from ironkv.features.memory.machine_memory import UNLIMITED
-from ironkv.server.scarcity import Scarcity
+from ironkv.server.scarcity import RecentPeak, Scarcity
 from ironkv.system.fill import FULL, NEARLY_FULL, SpaceLimit
 
 if TYPE_CHECKING:
@@ -23,15 +23,17 @@ class _Growth:
     """The soft fill of a limit that does not count the data itself."""
 
     def __init__(self) -> None:
-        self._base: int | None = None
-        """Smallest size since the limit was reached; None while it is not."""
+        self._peak = RecentPeak()
+        self._base: float | None = None
+        """Smallest lasting size since the limit was reached; None while it is not."""
 
     def fill(self, used: int, margin: int, hard_fill: float, *, is_full: bool) -> float:
         if not is_full:
             self._base = None
             return hard_fill
-        self._base = used if self._base is None else min(self._base, used)
-        return FULL + (used - self._base) / margin
+        peak = self._peak.update(used)
+        self._base = used if self._base is None else min(self._base, peak)
+        return FULL + max(used - self._base, 0) / margin
 
 
 class ScarcityMeter:

@@ -476,7 +476,7 @@ def test_the_doctor_advises_workers_before_deleting_keys(shop, monkeypatch, has_
 
 
 def test_below_the_last_tenth_no_request_reaches_the_rule(shop, monkeypatch):
-    for method in ("knows", "judge", "spares", "has_queues", "has_running_jobs"):
+    for method in ("knows", "judge", "spares", "has_queues", "has_running_jobs", "last_ceiling"):
         monkeypatch.setattr(drain.Drain, method, None)
     for model in MODELS:
         queue = model(model.__name__)

@@ -80,6 +80,15 @@ def test_a_job_may_add_jobs_to_another_queue_until_that_is_long(shop, model):
     assert "the queue mail takes no new jobs" in shop.add(other, 10)
 
 
+def test_many_short_queues_take_no_room_from_their_drain(shop):
+    queues = [Celery(f"tenant{number}") for number in range(300)]
+    errors = [shop.add(queue, 10_000) for queue in queues]
+    assert errors[-1]
+    assert shop.fetch(queues[0])
+    assert any(shop.add(queue, 10_000) for queue in queues[:40])
+    assert shop.fetch(queues[1])
+
+
 def test_a_long_queue_takes_no_room_although_its_backlog_is_a_small_part_of_the_data(shop):
     queue = Celery()
     shop.fill(queue, 3)
@@ -95,6 +104,7 @@ def test_the_results_of_prefetched_jobs_do_not_use_up_their_room(shop):
     assert all(shop.fetch(queue) for _ in range(16))
     for number in range(16):
         assert shop.can_lock()
+        shop.work(queue.finish(number, "STARTED")[-1:])
         shop.work(queue.finish(number, payload(number, 150_000))[-1:])
     assert not shop.fetch(queue)
 
@@ -104,7 +114,8 @@ def test_a_job_that_reports_its_progress_makes_no_further_room(shop):
     fill_completely(shop, queue)
     assert shop.fetch(queue)
     for number in range(40):
-        shop.send(shop.worker, queue.finish(0, payload(number, JOB))[-1:])
+        state = payload(number, JOB)
+        shop.send(shop.worker, [queue.finish(0, state)[-1], words("PUBLISH", "celery-task-meta-0", state)])
         shop.add_sessions()
     assert shop.margin_used < 1
 
@@ -135,6 +146,7 @@ def test_a_drain_leaves_no_more_than_one_room_behind(shop):
     shop.cluster.advance(20 * SECOND)
     while shop.used > LIMIT:
         assert shop.run_job(queue, next(shop.numbers))
+    shop.cluster.advance(11 * SECOND)
     shop.add_sessions()
     assert shop.margin_used < 0.6
 
@@ -398,6 +410,19 @@ def test_a_new_leader_judges_its_first_fetch_by_its_whole_log(shop):
     assert shop.can_lock()
 
 
+def test_a_new_leader_inherits_the_room_of_a_job_that_nothing_shows_but_adds_none(make_shop):
+    shop = make_shop(3)
+    queue = Celery()
+    fill_completely(shop, queue)
+    assert shop.fetch(queue)
+    shop.grow_to(LIMIT + int(0.3 * MARGIN))
+    shop.cluster.advance(40 * SECOND)
+    shop.fail_over()
+    assert shop.can_lock()
+    shop.add_sessions()
+    assert shop.margin_used < 0.6
+
+
 def test_a_failover_opens_no_room_while_the_workers_are_down(make_shop):
     shop = make_shop(3)
     fill_completely(shop, Celery())
@@ -509,6 +534,22 @@ def test_sessions_that_are_only_overwritten_get_one_room_while_no_snapshot_fits(
     replies = [shop.producer.call(*words("SET", "session", payload(number, 10_000))) for number in range(100)]
     assert 45 < replies.count(b"OK") < 60
     assert drain(shop, queue) < 20, "the drain's own entries take no room"
+
+
+@pytest.mark.parametrize("sessions", [0, 20])
+def test_a_job_that_is_larger_than_the_room_keeps_it_when_it_is_reserved(make_shop, monkeypatch, sessions):
+    monkeypatch.setattr(disk_space.DiskSpace, "reserve", 6 * MARGIN)
+    shop = make_shop(maxmemory=0)
+    queue = Celery()
+    shop.fill(queue, 1)
+    assert not shop.add(queue, 600_000)
+    free_space(monkeypatch, shop, 5.5)
+    assert shop.fetch(queue)
+    shop.grow_to(shop.used + sessions * 10_000)
+    assert shop.fetch(queue)
+    shop.work([words("HSET", "unacked", 1, "[{" + payload(0, 600_000))])
+    shop.cluster.advance(20 * SECOND)
+    assert shop.can_lock()
 
 
 def test_a_quota_refuses_in_the_same_order(make_shop):

@@ -12,6 +12,7 @@ from collections import Counter, deque
 from enum import Enum, auto
 from math import inf
 from random import Random
+from types import SimpleNamespace
 from typing import NamedTuple
 
 import pytest
@@ -230,6 +231,8 @@ class Story(Shop):
         self.reached = Counter()
         self.has_workers = False
         self.capacity = inf
+        self.stored = 0
+        """Size of the data while all nodes restart. The disks have it before any node has loaded it."""
         """Bytes of data at which the machine or the disk is full, and its margin begins."""
         self.maxmemory = {Limit.MAXMEMORY: LIMIT, Limit.LOWERED: 8 * LIMIT}.get(plan.limit, 0)
         self.cluster = make_cluster(plan.nodes, maxmemory=self.maxmemory)
@@ -259,7 +262,7 @@ class Story(Shop):
     def _free_disk(self):
         if self.plan.limit is not Limit.DISK or self.capacity == inf:
             return 1 << 40
-        return max(RESERVE + DISK_COPIES * (self.capacity - self._largest_size()), 0)
+        return max(RESERVE + DISK_COPIES * (self.capacity - max(self._largest_size(), self.stored)), 0)
 
     def _fill_store(self):
         plan = self.plan
@@ -480,9 +483,11 @@ class Story(Shop):
             self.blocked.vanish()
             self.blocked = None
         if way == "restart" or successor == old:
+            self.stored = self.used
             for name in cluster.names:
                 cluster.crash(name)
             cluster.boot().elect()
+            self.stored = 0
             self.has_workers = True  # docs/limits.md: any queue now counts as running a job
         elif way == "crash":
             cluster.crash(old)
@@ -587,8 +592,13 @@ def measure(room, fill, **more):
 
 
 @pytest.fixture
-def room():
-    with VirtualClock(lambda: 0.0).applied():
+def now():
+    return SimpleNamespace(ms=0.0)
+
+
+@pytest.fixture
+def room(now):
+    with VirtualClock(lambda: now.ms).applied():
         yield JobRoom()
 
 
@@ -603,7 +613,7 @@ def test_the_room_closes_below_nine_tenths_unless_keys_are_evicted(room, fill, i
     assert room.takes_any_write == stays_open
 
 
-def test_the_room_and_the_end_follow_the_data_up_in_a_try_and_down_in_a_drain(room):
+def test_the_room_and_the_end_follow_the_data_up_in_a_try_and_down_in_a_drain(room, now):
     def passes_at(fill):
         measure(room, fill)
         return room.takes_any_write, room.takes_own_writes
@@ -611,6 +621,7 @@ def test_the_room_and_the_end_follow_the_data_up_in_a_try_and_down_in_a_drain(ro
     measure(room, 2.0)
     assert room.hand_out("mail")
     assert [passes_at(fill) for fill in (2.4, 2.7, 2.8)] == [(True, True), (False, True), (False, False)]
+    now.ms += 10_000
     measure(room, 1.0)
     assert [passes_at(fill) for fill in (1.4, 1.9, 2.1)] == [(True, True), (False, True), (False, False)]
 
@@ -671,6 +682,7 @@ def make_full_disk(make_shop, monkeypatch):
 def test_the_room_of_a_full_disk_counts_from_the_smallest_size_of_the_data(make_full_disk):
     shop = make_full_disk(1)
     assert all(shop.run_job(Celery(), number) for number in range(15))
+    shop.cluster.advance(11_000)
     before = shop.used
     shop.add_sessions()
     assert 0.4 < (shop.used - before) / MARGIN < 0.6

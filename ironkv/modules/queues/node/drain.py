@@ -104,6 +104,10 @@ class Drain:
     def has_running_jobs(self) -> bool:
         return self._watch.may_run_jobs
 
+    def last_ceiling(self) -> float:
+        sampled = self._watch.current
+        return FULL if sampled is None else sampled.room_ceiling
+
     def knows(self, requests: Requests, index: int) -> bool:
         command, args = requests[-1]
         previous = requests[-2][1] if len(requests) > 1 else ()
@@ -125,7 +129,7 @@ class Drain:
                 return _refusal(claim.place, room)
             return Ruling.AS_USUAL
         if claim.role is JobRole.ADDED:
-            if not room.take_added_jobs(_size_of(requests)):
+            if not room.take_added_jobs(sum(sum(map(len, args)) for _, args in requests)):
                 return Ruling.AS_USUAL if claim.place is None else _refusal(claim.place, room)
         elif claim.role is JobRole.FETCH and (may_hold or claim.fetch_flag):
             self._asking_until_s[kind] = clock.boot_s() + RECENT_S
@@ -137,10 +141,7 @@ class Drain:
         elif claim.role >= JobRole.FINISH and self.has_queues():  # Celery may keep only its results here
             room.extend()
             if clock.boot_s() < self._asking_until_s.get(kind, 0.0):
-                # A job's reports of its progress overwrite one key, and add nothing.
-                room.add_result(
-                    _size_of([each for each in requests if not any(map(view.has, keys_of(*each)))])
-                )
+                room.add_result(_growth_of(view, requests))
         if self.has_queues() or (sampled := self._watch.current) is None or not sampled.is_complete:
             room.let_workers_start()
         return Ruling.OWN
@@ -219,7 +220,7 @@ class Drain:
     # -- backlogs
 
     def _is_backlogged(self, view: View, place: Place, scarcity: Scarcity) -> bool:
-        """Return whether this queue is long, and the node is full or all backlogs together are large."""
+        """Return whether refusing this queue's new jobs is worth it."""
         size = backlog_of(view, place)
         now_s = clock.boot_s()
         backlogs = self._backlogs
@@ -230,16 +231,25 @@ class Drain:
         # Only the samples show a backlog that gets no jobs any more.
         sampled = self._watch.current
         total = max(self._backlog_bytes, 0 if sampled is None else sampled.backlog_bytes)
-        is_worth_it = scarcity.fill > FULL or has_backlog(total, scarcity.capacity)
-        return is_long(size, scarcity.capacity) and is_worth_it
+        capacity = scarcity.capacity
+        if scarcity.fill <= FULL:
+            return is_long(size, capacity) and has_backlog(total, capacity)
+        # The producers of 500 short queues, one for each tenant, would take the room of the drain.
+        short = (each for each, _ in backlogs.values() if not is_long(each, capacity))
+        return is_long(size, capacity) or has_backlog(sum(short), capacity)
 
 
 def _rank(claim: JobClaim) -> tuple[JobRole, bool]:
     return claim.role, claim.place is not None
 
 
-def _size_of(requests: Requests) -> int:
-    return sum(sum(map(len, args)) for _, args in requests)
+def _growth_of(view: View, requests: Requests) -> int:
+    """Return the bytes by which requests exceed their keys. A job's reports of its progress add nothing."""
+    return sum(
+        max(sum(map(len, args)) - sum(map(view.bytes_of, keys_of(command, args))), 0)
+        for command, args in requests
+        if command.adds_data
+    )
 
 
 def _refusal(place: Place, room: JobRoom) -> OutOfSpace:

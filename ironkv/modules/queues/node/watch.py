@@ -30,6 +30,7 @@ from ironkv.replication.peers.channel import PeerMessage
 from ironkv.server.feature import Feature
 from ironkv.server.server import Server
 from ironkv.system import clock
+from ironkv.system.fill import FULL
 
 ROUND_MS: Final = 5_000
 SEARCH_MS: Final = 15_000
@@ -76,6 +77,8 @@ class SampledQueues(msgspec.Struct):
     """Whether a queue belongs to a library whose requests a full node knows."""
     may_run_jobs: bool = False
     """Whether a worker of such a library may be running a job."""
+    room_ceiling: float = FULL
+    """`JobRoom.ceiling` of the leader."""
 
 
 _unpack_sampled: Final = unpacker_of(SampledQueues)
@@ -261,6 +264,7 @@ class QueueWatch(Feature):
         result.sampled_ms = self.group.leader_time_ms()
         yield
         self._limit_growth(result)
+        result.room_ceiling = self.server.admission.triage.room.ceiling
         if clock.boot_ms() < self._job_unseen_until_ms:
             result.has_library = result.may_run_jobs = True
         had_library = self.library_marker.is_set
