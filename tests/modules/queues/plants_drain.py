@@ -5,6 +5,7 @@ from tests.mutation.plant import Plant
 DRAIN = "tests/modules/queues/test_drain.py"
 ROOM = "tests/modules/queues/test_room.py"
 PROPERTIES = "tests/modules/queues/test_room_properties.py"
+RULES = "tests/modules/queues/test_room_rules.py"
 STORIES = (f"{PROPERTIES}::test_jobs_have_room_no_queue_stops_and_the_data_is_bounded",)
 
 BLOCKING = "features/blocking/blocking.py"
@@ -18,8 +19,8 @@ PLANTS = (
     Plant(
         "drain: a short queue is refused early",
         RULE,
-        "return is_long(size, scarcity.capacity) and is_worth_it",
-        "return is_worth_it",
+        "return is_long(size, capacity) and has_backlog",
+        "return has_backlog",
         (f"{DRAIN}::test_a_short_queue_is_not_refused_early_and_gets_no_margin",),
     ),
     Plant(
@@ -32,8 +33,8 @@ PLANTS = (
     Plant(
         "drain: new jobs take the room",
         RULE,
-        "scarcity.fill > FULL or has_backlog(",
-        "has_backlog(",
+        "if scarcity.fill <= FULL:",
+        "if True:",
         (f"{ROOM}::test_a_long_queue_takes_no_room_although_its_backlog_is_a_small_part_of_the_data",),
     ),
     Plant(
@@ -77,14 +78,14 @@ PLANTS = (
         JOB_ROOM,
         "if scarcity.fill < NEARLY_FULL and",
         "if scarcity.fill < FULL and",
-        (f"{PROPERTIES}::test_the_room_closes_below_nine_tenths_unless_keys_are_evicted",),
+        (f"{RULES}::test_the_room_closes_below_nine_tenths_unless_keys_are_evicted",),
     ),
     Plant(
         "drain: eviction closes the room",
         JOB_ROOM,
         " and not scarcity.is_evicting:",
         ":",
-        (f"{PROPERTIES}::test_the_room_closes_below_nine_tenths_unless_keys_are_evicted",),
+        (f"{RULES}::test_the_room_closes_below_nine_tenths_unless_keys_are_evicted",),
     ),
     Plant(
         "drain: a lock with a TTL makes a full node look like a cache",
@@ -98,42 +99,42 @@ PLANTS = (
         JOB_ROOM,
         "self.ceiling = min(self.ceiling, top)",
         "pass",
-        (f"{PROPERTIES}::test_the_room_and_the_end_follow_the_data_up_in_a_try_and_down_in_a_drain",),
+        (f"{RULES}::test_the_room_and_the_end_follow_the_data_up_in_a_try_and_down_in_a_drain",),
     ),
     Plant(
         "drain: the end stays high after a drain",
         JOB_ROOM,
         "self.end = min(self.end, max(top + FOR_PREFETCHED + FOR_LIBRARIES, EXHAUSTED))",
         "pass",
-        (f"{PROPERTIES}::test_the_room_and_the_end_follow_the_data_up_in_a_try_and_down_in_a_drain",),
+        (f"{RULES}::test_the_room_and_the_end_follow_the_data_up_in_a_try_and_down_in_a_drain",),
     ),
     Plant(
         "drain: the room of a try ends with the margin",
         JOB_ROOM,
         "self.end = max(self.end, self.ceiling + FOR_PREFETCHED + FOR_LIBRARIES)",
         "pass",
-        (f"{PROPERTIES}::test_the_room_and_the_end_follow_the_data_up_in_a_try_and_down_in_a_drain",),
+        (f"{RULES}::test_the_room_and_the_end_follow_the_data_up_in_a_try_and_down_in_a_drain",),
     ),
     Plant(
         "drain: a former leader keeps its room",
         TRIAGE,
         "            self.room.close()\n",
         "            pass\n",
-        (f"{PROPERTIES}::test_a_former_leader_with_a_full_disk_keeps_no_room_for_its_next_term",),
+        (f"{RULES}::test_a_former_leader_with_a_full_disk_keeps_no_room_for_its_next_term",),
     ),
     Plant(
         "drain: a library's own writes have no end",
         JOB_ROOM,
         "return self._soft_fill < self.end and",
         "return",
-        (f"{PROPERTIES}::test_the_room_and_the_end_follow_the_data_up_in_a_try_and_down_in_a_drain",),
+        (f"{RULES}::test_the_room_and_the_end_follow_the_data_up_in_a_try_and_down_in_a_drain",),
     ),
     Plant(
         "drain: results without a queue open the room",
         RULE,
         "claim.role >= JobRole.FINISH and self.has_queues():",
         "claim.role >= JobRole.FINISH:",
-        (f"{PROPERTIES}::test_a_result_without_a_queue_opens_no_room",),
+        (f"{RULES}::test_a_result_without_a_queue_opens_no_room",),
     ),
     # -- pauses and tries
     Plant(
@@ -162,7 +163,7 @@ PLANTS = (
         JOB_ROOM,
         "            self._paused_s = clock.boot_s()\n            self._try_ends",
         "            self._try_ends",
-        (f"{PROPERTIES}::test_a_try_begins_a_pause_for_the_other_queues",),
+        (f"{RULES}::test_a_try_begins_a_pause_for_the_other_queues",),
     ),
     Plant(
         "drain: a try has only one job",
@@ -190,14 +191,14 @@ PLANTS = (
         JOB_ROOM,
         "        self._try_ends.clear()\n",
         "",
-        (f"{PROPERTIES}::test_a_try_does_not_count_in_the_next_drain",),
+        (f"{RULES}::test_a_try_does_not_count_in_the_next_drain",),
     ),
     Plant(
         "drain: no worker can start at the end of the margin",
         JOB_ROOM,
         "self.end = fill + FOR_LIBRARIES",
         "pass",
-        (f"{PROPERTIES}::test_a_worker_can_start_beyond_the_end_of_the_margin",),
+        (f"{RULES}::test_a_worker_can_start_beyond_the_end_of_the_margin",),
     ),
     Plant(
         "drain: the end moves without a pause",
@@ -325,20 +326,20 @@ PLANTS = (
         "modules/queues/state/tracking.py",
         " or has_shrunk)",
         ")",
-        (f"{PROPERTIES}::test_a_job_that_no_key_shows_has_room_when_the_store_gets_full",),
+        (f"{RULES}::test_a_job_that_no_key_shows_has_room_when_the_store_gets_full",),
     ),
     Plant(
         "drain: a live Celery worker is no sign of a running job",
         "modules/queues/state/tracking.py",
         " or sample.may_run_job or",
         " or",
-        (f"{PROPERTIES}::test_a_job_that_no_key_shows_has_room_when_the_store_gets_full",),
+        (f"{RULES}::test_a_job_that_no_key_shows_has_room_when_the_store_gets_full",),
     ),
     Plant(
         "drain: each sign of a running job opens another room",
         JOB_ROOM,
-        "        if not self.is_open:\n",
-        "        if True:\n",
+        "if not self.is_open:\n            self._open()",
+        "if True:\n            self._open()",
         (f"{ROOM}::test_each_prefetched_job_gets_a_portion_although_sessions_have_taken_the_room",),
     ),
     Plant(
@@ -430,9 +431,9 @@ PLANTS = (
     Plant(
         "drain: the growth counts from before the drain",
         METER,
-        "else min(self._base, used)",
+        "else min(self._base, peak)",
         "else self._base",
-        (f"{PROPERTIES}::test_the_room_of_a_full_disk_counts_from_the_smallest_size_of_the_data",),
+        (f"{RULES}::test_the_room_of_a_full_disk_counts_from_the_smallest_size_of_the_data",),
     ),
     Plant(
         "drain: the space for the next snapshot stops a drain",
@@ -462,5 +463,54 @@ PLANTS = (
         "FIRST_PAUSE_S * 2 ** min(",
         "FIRST_PAUSE_S * 1 ** min(",
         STORIES,
+    ),
+    Plant(
+        "drain: many short queues take the room",
+        RULE,
+        " or has_backlog(sum(short), capacity)",
+        "",
+        (f"{ROOM}::test_many_short_queues_take_no_room_from_their_drain",),
+    ),
+    Plant(
+        "drain: a report of progress makes room",
+        RULE,
+        " - sum(map(view.bytes_of, keys_of(command, args)))",
+        "",
+        (f"{ROOM}::test_a_job_that_reports_its_progress_makes_no_further_room",),
+    ),
+    Plant(
+        "drain: overwriting takes no room from a disk without snapshots",
+        METER,
+        "is_full and disk.has_refused_snapshot",
+        "False",
+        (f"{ROOM}::test_sessions_that_are_only_overwritten_get_one_room_while_no_snapshot_fits",),
+    ),
+    Plant(
+        "drain: a popped job counts as free space",
+        "server/scarcity.py",
+        "return max(self._earlier, self._latest)",
+        "return value",
+        (f"{ROOM}::test_a_job_that_is_larger_than_the_room_keeps_it_when_it_is_reserved",),
+    ),
+    Plant(
+        "drain: a new leader forgets the room",
+        TRIAGE,
+        "self.room.inherit(self.rule.current.last_ceiling())",
+        "pass",
+        (f"{ROOM}::test_a_new_leader_inherits_the_room_of_a_job_that_nothing_shows_but_adds_none",),
+    ),
+    Plant(
+        "drain: the quota leaves out the next snapshot",
+        "replication/disk/disk_fill.py",
+        "2 * usage.saved)",
+        "0)",
+        (f"{ROOM}::test_a_quota_refuses_in_the_same_order",),
+    ),
+    Plant(
+        "drain: each node counts on a whole shared disk",
+        "replication/disk/disk_fill.py",
+        " // nodes)",
+        ")",
+        (f"{ROOM}::test_nodes_that_share_a_disk_each_count_on_a_third_of_its_free_space",),
     ),
 )

@@ -5,19 +5,20 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tests.modules.queues.watching import MINUTE, SECOND, declare_celery, table, warnings
+from tests.modules.queues.watching import (
+    CONTROL,
+    MINUTE,
+    SECOND,
+    declare_celery,
+    start_worker,
+    table,
+    warnings,
+)
 from tests.modules.shards.node.conftest import first, second, shards
 from tests.support.queue_watch import client, single
 
 __all__ = ["client", "first", "second", "shards", "single"]
 pytestmark = pytest.mark.extended
-
-CONTROL = "_kombu.binding.celery.pidbox"
-
-
-def start_worker(cluster, client, name="w", prefix="", pattern="/0.celery.pidbox"):
-    client.ask(f"SADD {prefix}{CONTROL} {name}")
-    return cluster.leader().client().send(f"PSUBSCRIBE {prefix}{pattern}")
 
 
 def take(client, tag, routing_key="celery", exchange="", prefix="", eta_ms=None):

@@ -8,6 +8,7 @@ from ironkv.modules.queues import checks
 
 SECOND = 1_000
 MINUTE = 60_000
+CONTROL = "_kombu.binding.celery.pidbox"
 
 
 def fields(node, *sections):
@@ -30,3 +31,8 @@ def warnings(node):
 def declare_celery(client, name="celery", prefix=""):
     binding = f"{name}\x06\x16\x06\x16{name}"
     client.call(b"SADD", f"{prefix}_kombu.binding.{name}".encode(), binding.encode())
+
+
+def start_worker(cluster, client, name="w", prefix="", pattern="/0.celery.pidbox"):
+    client.ask(f"SADD {prefix}{CONTROL} {name}")
+    return cluster.leader().client().send(f"PSUBSCRIBE {prefix}{pattern}")
