@@ -202,9 +202,12 @@ def _maxmemory(node: NodeStatus, leader: NodeStatus | None) -> Iterator[Finding]
     evicts |= bool(node.config.get("limits.maxmemory_policy_by_db"))
     if used > NEAR * limit and not evicts and node.info.get("ironkv_writes_refused", "no") == "no":
         advice = _workers_first(leader or node, f"Delete keys, or {RAISE_MAXMEMORY}")
+        when = "refuses writes once it reaches"
+        if used > limit:  # the jobs of a full queue may have taken it there
+            when = "can refuse writes at any time, because that exceeds"
         yield warning(
             "memory",
-            f"{node.id} has {size(used)} of data. As leader, it refuses writes once it reaches its "
+            f"{node.id} has {size(used)} of data. As leader, it {when} its "
             f"maxmemory of {size(limit)}. {advice}",
         )
 

@@ -77,25 +77,27 @@ def _filling(leader: NodeStatus) -> Iterator[Finding]:
     if held := info.get("queues_held"):
         library = LIBRARIES.get(kind := info["queues_held_kind"])
         fewer = f", keep fewer results ({library.results} in {kind})" if library else ""
-        when = f"in {duration(leader.number('queues_held_s'))}, or " if "queues_held_s" in info else ""
+        wait = "The queue resumes when there is space again"
+        if "queues_held_s" in info:
+            wait = f"The next queue gets jobs in about {duration(leader.number('queues_held_s'))}"
         yield warning(
             FILLING,
-            f"the queue {held} hands out no jobs, because the leader's {limit.noun} is too full for their "
-            f"writes. {_contents(leader)}. The jobs are safe, and go on {when}when there is space again. "
-            f"Delete other data{fewer}, or {limit.remedy}",
+            f"the queue {held} is paused, because the leader's {limit.noun} is too full for what its jobs "
+            f"would write. {_contents(leader)}. No job is lost. {wait}. "
+            f"Delete keys that are not jobs{fewer}, or {limit.remedy}",
         )._replace(queue=held)
     elif "queues_are_refused" in info and (longest := info.get("queues_longest")):
         yield warning(
             FILLING,
-            f"new jobs for the queue {longest} are refused, because the leader's {limit.noun} is at least "
-            f"nine tenths full. {_contents(leader)}. Start or add workers, which can still drain the queue, "
-            f"or {limit.remedy}",
+            f"new jobs for the queue {longest} are refused, because the leader's {limit.noun} is full or "
+            f"nearly full. {_contents(leader)}. Start or add workers, which can still drain the queue, "
+            f"delete keys that are not jobs, or {limit.remedy}",
         )._replace(queue=longest)
     elif "queues_are_refused" in info:
         yield warning(
             FILLING,
-            f"the leader's {limit.noun} is full, so new jobs are refused, or soon will be. "
-            f"{_contents(leader)}. Delete other data, or {limit.remedy}",
+            f"the leader's {limit.noun} is full, and no backlog is the cause. New jobs can be refused at any "
+            f"time. {_contents(leader)}. Delete keys, or {limit.remedy}",
         )
     elif (left_s := _seconds_until_refused(leader)) is not None and left_s < FULL_WITHIN_S:
         growth = leader.number("queues_growth_bytes_per_s")
@@ -113,8 +115,9 @@ def _contents(leader: NodeStatus) -> str:
     text = f"Of its {used} of data, waiting jobs take {size(leader.number('queues_backlog_bytes'))}"
     if largest := leader.info.get("queues_largest_keys"):
         prefix, taken = msgspec.json.decode(largest, type=tuple[str, int])
-        if taken >= NOTABLE_SHARE * leader.number("used_memory"):
-            text += f', and keys that begin with "{prefix}" about {size(taken)}'
+        if taken >= NOTABLE_SHARE * leader.number("used_memory") > 0:
+            share = min(round(taken / leader.number("used_memory"), 1), 1)  # from a sample of the keys
+            text += f', and keys that begin with "{prefix}" roughly {share:.0%}'
     return text
 
 

@@ -452,7 +452,7 @@ def test_the_doctor_counts_the_time_until_jobs_are_refused(make_shop):
     assert minutes < (LIMIT - shop.used) / JOB - 2
     shop.fill(queue)
     text = dict(warnings(shop.leader))["filling queue"]
-    assert text.startswith("new jobs for the queue mail are refused, because the leader's memory is at least")
+    assert text.startswith("new jobs for the queue mail are refused, because the leader's memory is full or")
     assert "Start or add workers" in text
 
 

@@ -465,7 +465,7 @@ def test_no_try_begins_at_the_end_of_the_machine(make_shop, monkeypatch):
     assert not shop.fetch(queue)
     shop.work(queue.finish(0))
     text = dict(warnings(shop.leader))["filling queue"]
-    assert "go on when there is space again" in text
+    assert "resumes when there is space again" in text
     assert text.endswith("or add memory")
     small_machine(monkeypatch, shop, LIMIT + 2 * MARGIN)
     assert drain(shop, queue) == 0
@@ -584,10 +584,10 @@ def test_the_doctor_names_the_sessions_and_advises_no_workers_that_would_get_no_
     assert not shop.fetch(queue)
     texts = findings(*shop.cluster.nodes.values())
     assert not [text for text in texts if "workers" in text.lower()]
-    assert texts[-1].startswith("the queue mail hands out no jobs, because the leader's memory is too full")
-    assert 'and keys that begin with "session:" about 2.' in texts[-1]
+    assert texts[-1].startswith("the queue mail is paused, because the leader's memory is too full")
+    assert 'and keys that begin with "session:" roughly 90%' in texts[-1]
     assert "(task_ignore_result in Celery)" in texts[-1]
-    assert shop.add(queue).endswith("Delete other data, or raise maxmemory")
+    assert shop.add(queue).endswith("Delete keys that are not jobs, or raise maxmemory")
 
 
 def test_the_doctor_says_that_other_data_refuses_the_jobs_of_a_short_queue(shop):
@@ -595,7 +595,7 @@ def test_the_doctor_says_that_other_data_refuses_the_jobs_of_a_short_queue(shop)
     shop.cluster.advance(20 * SECOND)
     shop.add_sessions()
     text = dict(warnings(shop.leader))["filling queue"]
-    assert text.startswith("the leader's memory is full, so new jobs are refused")
+    assert text.startswith("the leader's memory is full, and no backlog is the cause")
     assert '"session:"' in text
 
 

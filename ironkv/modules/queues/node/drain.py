@@ -255,7 +255,7 @@ def _growth_of(view: View, requests: Requests) -> int:
 def _refusal(place: Place, room: JobRoom) -> OutOfSpace:
     limit = room.scarcity.limit
     state = "full" if room.scarcity.fill >= FULL else "nearly full"
-    first = "Delete other data" if room.wait_s(place) else "Start workers"
+    first = "Delete keys that are not jobs" if room.wait_s(place) else "Start workers"
     return OutOfSpace(
         f"{limit.error_code} the {limit.noun} is {state}, and the queue {title_of(place)} takes no new jobs "
         f"until its backlog shrinks. {first}, or {limit.remedy}"
