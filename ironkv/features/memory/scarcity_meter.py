@@ -114,7 +114,9 @@ class ScarcityMeter:
 
     def _of_disk(self, used: int, ordinary_bytes: int) -> Scarcity:
         disk = self._group.persistence.disk
-        hard_fill = self._group.full_disks.fill
+        disks = self._group.full_disks
+        # A follower's report that it is full counts for a second, even if a lower fill has followed it.
+        hard_fill = max(disks.fill, 0.0 if disks.lacking is None else FULL)
         is_full = self._leads and hard_fill >= FULL
         margin = self._disk_margin = max(disk.margin, self._disk_margin if is_full else 1)
         # While no snapshot fits, nothing trims the journal, so even overwriting a value takes space.

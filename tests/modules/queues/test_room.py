@@ -510,6 +510,19 @@ def test_nodes_that_share_a_disk_each_count_on_a_third_of_its_free_space(make_sh
     assert shop.can_lock()
 
 
+def test_jobs_keep_their_room_while_the_last_reports_of_full_followers_still_count(make_shop, monkeypatch):
+    monkeypatch.setattr(full_disks, "disk_id", str)
+    shop = make_shop(3, maxmemory=0)
+    queue = Celery()
+    shop.fill(queue, 12)
+    plan_large_snapshots(monkeypatch)
+    free_space(monkeypatch, shop, 64 + 240, ["node2", "node3"])
+    monkeypatch.setattr(disk_space, "free_bytes", lambda path: (64 + 600) << 20)
+    for number in range(10):
+        assert shop.run_job(queue, number)
+        shop.cluster.advance(150)
+
+
 def test_sessions_get_only_the_room_of_a_full_disk(make_shop, monkeypatch):
     monkeypatch.setattr(disk_space.DiskSpace, "reserve", 6 * MARGIN)
     shop = make_shop(maxmemory=0)
