@@ -1,5 +1,6 @@
 """Dramatiq: the actor, and the producer."""
 
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import dramatiq
@@ -12,6 +13,8 @@ from dramatiq.results.backends import RedisBackend
 FAN_OUT = range(100_001, 110_001)
 """Numbers of the jobs that `fan_out` tries to add."""
 DAY_MS = 86_400_000
+fanning_out = threading.Lock()
+"""Held by `fan_out`. The other threads would otherwise run its jobs as fast as it adds them."""
 
 namespace = f"{{dramatiq-{ledger.REMEDY}}}" if ledger.HAS_REMEDY else "dramatiq"
 client = ledger.SETTINGS.get("Redis", redis.Redis).from_url(ledger.URL)
@@ -29,6 +32,8 @@ dramatiq.set_broker(broker)
 
 @dramatiq.actor(**options)
 def record(number: int, payload: str) -> int | str | None:
+    with fanning_out:
+        pass
     result = ledger.record(number, payload)
     return result if ledger.JOBS_WRITE else None  # Dramatiq warns of a result that it does not store
 
@@ -37,9 +42,10 @@ def record(number: int, payload: str) -> int | str | None:
 def fan_out(size: int) -> None:
     """Add jobs until the store refuses one."""
     try:
-        for number in FAN_OUT:
-            record.send(number, ledger.payload(number, size))
-            ledger.note(".added", number)
+        with fanning_out:
+            for number in FAN_OUT:
+                record.send(number, ledger.payload(number, size))
+                ledger.note(".added", number)
     except redis.ResponseError as error:
         if ledger.is_refusal(error):
             ledger.note(".full", number)
