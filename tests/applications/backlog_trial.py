@@ -39,7 +39,7 @@ OVERSHOOT_BYTES: Final = 1 << 20
 IDLE_S: Final = 150
 """Seconds without a finished job after which the rest is given up. IronKV may pause a queue for 2 minutes."""
 IDLE_ON_REDIS_S: Final = 20
-"""The same for Redis, which pauses no queue."""
+"""Seconds after which a run on Redis is given up. Redis pauses no queue."""
 RETRY_S: Final = {"Sidekiq": 45, "Dramatiq": 20}
 """Seconds that a library may take to retry a job, if more than `LAST_WRITES_S`."""
 LAST_WRITES_S: Final = 3

@@ -565,6 +565,18 @@ def test_a_job_that_is_larger_than_the_room_keeps_it_when_it_is_reserved(make_sh
     assert shop.can_lock()
 
 
+def test_a_job_stays_in_its_queue_if_the_disk_would_refuse_its_reservation(make_shop, monkeypatch):
+    monkeypatch.setattr(disk_space.DiskSpace, "reserve", 6 * MARGIN)
+    shop = make_shop(maxmemory=0)
+    queue = Celery()
+    assert not shop.add(queue, 1_500_000)
+    free_space(monkeypatch, shop, 4.2)
+    assert not shop.fetch(queue)
+    free_space(monkeypatch, shop, 5.9)
+    assert shop.fetch(queue)
+    shop.work([words("HSET", "unacked", 1, "[{" + payload(0, 1_500_000))])
+
+
 def test_a_quota_refuses_in_the_same_order(make_shop):
     shop = make_shop(maxmemory=0)
     shop.leader.group.persistence.disk.space._quota = 8 * LIMIT

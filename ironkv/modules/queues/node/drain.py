@@ -133,7 +133,7 @@ class Drain:
                 return Ruling.AS_USUAL if claim.place is None else _refusal(claim.place, room)
         elif claim.role is JobRole.FETCH and (may_hold or claim.fetch_flag):
             self._asking_until_s[kind] = clock.boot_s() + RECENT_S
-            if not self._hand_out(claim.place, room):
+            if not self._hand_out(claim, room):
                 if not claim.fetch_flag:
                     return HeldFetch(claim.nothing)
                 if len(requests) == 1:
@@ -150,8 +150,17 @@ class Drain:
         _, claim = self._leading_claim(self._view(index), sender, requests)
         return claim is not None and claim.role not in _NEW_JOBS
 
-    def _hand_out(self, place: Place | None, room: JobRoom) -> bool:
-        if not room.hand_out(place):
+    def _can_log(self, size: int) -> bool:
+        """Return whether the disk takes an entry of this size. A job is lost if it cannot be reserved."""
+        try:
+            self._watch.group.persistence.disk.check_entry(size)
+        except OutOfSpace:
+            return False
+        return True
+
+    def _hand_out(self, claim: JobClaim, room: JobRoom) -> bool:
+        place = claim.place
+        if not (self._can_log(claim.job_bytes) and room.hand_out(place)):
             self._held = place
             self._held_until_s = clock.boot_s() + RECENT_S
             return False

@@ -66,6 +66,8 @@ class JobClaim(NamedTuple):
     """The id of the sender's process, if the request shows it."""
     shares_connection: bool = False
     """Whether producers commonly use a worker's connection, so that the sender says nothing about a job."""
+    job_bytes: int = 0
+    """Size of the job that a fetch takes, if the worker then stores it again."""
 
 
 OWN: Final = JobClaim(JobRole.OWN)

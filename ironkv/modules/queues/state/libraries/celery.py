@@ -128,7 +128,8 @@ def claim(view: View, write: QueueWrite) -> JobClaim | None:
                 if b".pidbox" in each or not _is_message(jobs[0]):
                     break
                 place = _place_of(view, each, jobs[0][-HEADERS_BYTES:])
-                return JobClaim(JobRole.FETCH, place, NULL_ARRAY if write.name == b"BRPOP" else None)
+                nothing = NULL_ARRAY if write.name == b"BRPOP" else None
+                return JobClaim(JobRole.FETCH, place, nothing, job_bytes=len(jobs[0]))
     if is_script or key.endswith((b"unacked_index", b"unacked_mutex")):
         return WORK
     if key.endswith(b"unacked"):  # other applications have keys of that name, too
